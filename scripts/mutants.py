@@ -15,7 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 ACCEPTED = "tests/accepted-mutants.txt"
-# `crates/domain/src/apply.rs:12:5: replace + with - in apply`
+# `crates/domain/src/machine/apply.rs:12:5: replace + with - in apply`
 MUTANT = re.compile(r"(?P<file>[^:]+):\d+:\d+: (?P<change>.+)")
 # cargo-mutants exits with 2 if mutants survived. It exits with 3 if some timed out, whether or not others survived.
 COMPLETED = (0, 2, 3)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use reeve_client::grpc::{Api, reason};
 use reeve_convert::signed_record::RecordVerifier;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_host::pitr::Pitr;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, MemberConfig, Replicator};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::isolation::foreign;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};

@@ -15,7 +15,7 @@ use reeve_convert as convert;
 use reeve_convert::time::length;
 use reeve_database::backoff::Backoff;
 use reeve_domain::TenantId;
-use reeve_domain::backup::store_check;
+use reeve_domain::backup::store;
 use reeve_host::encryption::Detector;
 use reeve_host::liveness::Liveness;
 use reeve_host::reconfigure::task::Tuner;
@@ -403,15 +403,15 @@ impl Link {
             replication: true,
             steps: [
                 StepKind::announced(),
-                vec![store_check::CAPABILITY.to_owned()],
+                vec![store::check::CAPABILITY.to_owned()],
                 replication::capabilities(),
-                vec![reeve_domain::usage::CAPABILITY.to_owned()],
-                vec![reeve_domain::usage::DIAGNOSIS_CAPABILITY.to_owned()],
-                vec![reeve_domain::usage::history::CAPABILITY.to_owned()],
-                vec![reeve_domain::integrity::CAPABILITY.to_owned()],
-                vec![reeve_domain::audit_store::alerts::CAPABILITY.to_owned()],
-                vec![reeve_domain::keys::CAPABILITY.to_owned()],
-                vec![reeve_domain::login::CAPABILITY.to_owned()],
+                vec![reeve_domain::group::usage::CAPABILITY.to_owned()],
+                vec![reeve_domain::group::usage::DIAGNOSIS_CAPABILITY.to_owned()],
+                vec![reeve_domain::monitoring::history::CAPABILITY.to_owned()],
+                vec![reeve_domain::group::integrity::CAPABILITY.to_owned()],
+                vec![reeve_domain::audit::store::reports::CAPABILITY.to_owned()],
+                vec![reeve_domain::cluster::keys::CAPABILITY.to_owned()],
+                vec![reeve_domain::access::database_login::CAPABILITY.to_owned()],
             ]
             .concat()
             .into_iter()

@@ -11,7 +11,7 @@ use reeve_database::isolation::{AllowedObjects, found};
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
 use reeve_domain::backup::UNLISTED_QUERY_MAX;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_proto::v1::GetAdmissionRequest;
 use tracing::debug;
 

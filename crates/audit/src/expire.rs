@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_storage::store::{Store, StoreError};
 
 use crate::checkpoint::{Checkpoint, FLEET};

@@ -15,7 +15,7 @@ use prost::Message;
 use reeve_convert::audit_event::stamp;
 use reeve_domain::Stamp;
 use reeve_domain::audit::Record;
-use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_domain::values::Name;
 use reeve_proto::audit_segment::{self, Checked};
 use reeve_proto::v1::{AuditPartSummary, AuditSegment};

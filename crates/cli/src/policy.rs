@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
-use reeve_domain::access_policy::TEXT_BYTES_MAX;
+use reeve_domain::access::policy::TEXT_BYTES_MAX;
 use serde::Serialize;
 
 use crate::args::dry_run::DryRunArgs;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use reeve_domain::State;
-use reeve_domain::state::pieces::Piece;
+use reeve_domain::machine::state::pieces::Piece;
 use rmp_serde::config::BytesMode;
 
 use crate::DecodeError;

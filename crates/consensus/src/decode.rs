@@ -4,7 +4,8 @@
 
 use std::fmt;
 
-use reeve_domain::{Entry, version};
+use reeve_domain::Entry;
+use reeve_domain::cluster::version;
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 

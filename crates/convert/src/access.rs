@@ -1,7 +1,7 @@
 //! Converts principals and roles.
 
-use reeve_domain::access::Principal;
-use reeve_domain::policy::{Role, Scope};
+use reeve_domain::access::principal::Principal;
+use reeve_domain::access::role::{Role, Scope};
 
 use crate::{BadField, time};
 use reeve_proto::v1;

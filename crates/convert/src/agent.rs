@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
-use reeve_domain::migration::versions;
-use reeve_domain::operation::{DesiredChange, Direction, Outcome, Progress, Report};
-use reeve_domain::plan::operations::Order;
+use reeve_domain::machine::operation::plan::Order;
+use reeve_domain::machine::operation::{DesiredChange, Direction, Outcome, Progress, Report};
 use reeve_domain::schema::Support;
+use reeve_domain::schema::migration::versions;
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, OperationId, State, Tenant};
 

@@ -1,7 +1,7 @@
 //! Converts alerts.
 
-use reeve_domain::alert::{self, Alert};
-use reeve_domain::isolation::Severity;
+use reeve_domain::monitoring::alert::{self, Alert};
+use reeve_domain::tenant::isolation::Severity;
 use reeve_domain::{Revision, State};
 
 use super::time;

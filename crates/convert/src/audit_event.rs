@@ -1,7 +1,7 @@
 //! Converts the events that a search of the audit logs returns.
 
 use reeve_domain::Stamp;
-use reeve_domain::audit_store::search::Event;
+use reeve_domain::audit::store::search::Event;
 
 use super::time;
 use reeve_proto::v1;

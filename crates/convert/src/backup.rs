@@ -9,7 +9,7 @@ use reeve_domain::backup::verify::Load;
 use reeve_domain::backup::{
     Backup, Catalog, Failure, Kind, Policy, Status, Store, deleted, policy, schedule,
 };
-use reeve_domain::migration::versions;
+use reeve_domain::schema::migration::versions;
 use reeve_domain::{BackupId, Stamp, State, TenantId};
 
 use crate::{BadField, time, wal_archive};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use reeve_domain::backup::store_check::{self, Outcome, Verdict};
-use reeve_domain::backup::store_copy::{self, Round};
-use reeve_domain::backup::{Backup, Store};
+use reeve_domain::backup::store::check::{Outcome, Verdict};
+use reeve_domain::backup::store::copy::Round;
+use reeve_domain::backup::{Backup, Store, store};
 use reeve_domain::values::Name;
 use reeve_domain::{BackupId, Stamp, State};
 
@@ -31,9 +31,9 @@ pub fn verdict(member: &Name, from: Verdict) -> v1::MemberStoreCheck {
 
 /// `None` for a store that is not a copy.
 pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::StoreCopyStatus> {
-    let lag = store_copy::lag(state, store, now)?;
+    let lag = store::copy::lag(state, store, now)?;
     Some(v1::StoreCopyStatus {
-        of: store_copy::original_of(state, &store.name)?.name.to_string(),
+        of: store::copy::original_of(state, &store.name)?.name.to_string(),
         pending_backups: lag.pending_backups,
         pending_archives: lag.pending_archives,
         behind: Some(time::duration(Duration::from_millis(lag.behind_ms))),
@@ -55,9 +55,9 @@ pub fn backup_refs(from: &[&Backup]) -> Vec<v1::BackupRef> {
 pub fn check_report_from_wire(
     agent: &Name,
     wire: &v1::StoreCheckReport,
-) -> Result<store_check::Report, BadField> {
+) -> Result<store::check::Report, BadField> {
     line("checks.check_id", &wire.check_id, CHECK_ID_BYTES_MAX)?;
-    Ok(store_check::Report {
+    Ok(store::check::Report {
         agent: agent.clone(),
         check: wire.check_id.clone(),
         outcome: Outcome {
@@ -72,7 +72,7 @@ pub fn check_report_from_wire(
 pub fn copy_report_from_wire(
     agent: &Name,
     wire: &v1::StoreCopyReport,
-) -> Result<store_copy::Report, BadField> {
+) -> Result<store::copy::Report, BadField> {
     let store = Name::parse(&wire.store).map_err(|error| BadField::new("copies.store", error))?;
     let copied = set("copies.copied_backups", &wire.copied_backups, BackupId::parse)?;
     let lost = set("copies.lost_backups", &wire.lost_backups, BackupId::parse)?;
@@ -86,7 +86,7 @@ pub fn copy_report_from_wire(
         Some(Some(micros)) => Round::Archives { folders, as_of: Stamp(micros.unsigned_abs() / 1_000) },
         Some(None) => return Err(BadField::new("copies.order_time", "is not a valid time")),
     };
-    Ok(store_copy::Report { agent: agent.clone(), store, round, error: message(&wire.error) })
+    Ok(store::copy::Report { agent: agent.clone(), store, round, error: message(&wire.error) })
 }
 
 fn set<T: Ord, E: std::fmt::Display>(

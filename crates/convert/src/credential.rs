@@ -1,6 +1,6 @@
 //! Converts the age and the holders of credentials.
 
-use reeve_domain::credential::{self, CredentialHolder};
+use reeve_domain::tenant::credential::{self, CredentialHolder};
 use reeve_domain::{State, Tenant};
 
 use crate::time;
@@ -26,7 +26,7 @@ pub fn credential(state: &State, tenant: &Tenant, with_clients: bool) -> v1::Cre
 
 fn rotating(state: &State, tenant: &Tenant) -> Option<String> {
     let operation = state.operations.get(tenant.operation.as_ref()?)?;
-    let rotates = operation.kind == reeve_domain::operation::Kind::Rotate;
+    let rotates = operation.kind == reeve_domain::machine::operation::Kind::Rotate;
     rotates.then(|| operation.id.to_string())
 }
 

@@ -1,8 +1,8 @@
 //! Converts reports, attestations and requirements of encryption at rest.
 
 use reeve_domain::State;
-use reeve_domain::encryption::{self, Folder, Report, Status};
-use reeve_domain::group::features::{self, Feature};
+use reeve_domain::group::encryption::{self, Folder, Report, Status};
+use reeve_domain::group::external::features::{self, Feature};
 
 use super::text::plain;
 use super::time::timestamp;

@@ -1,11 +1,13 @@
 //! Converts a group's drain or recovery.
 
-use reeve_domain::operation::{Goal, Status};
+use reeve_domain::State;
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::machine::stored_text;
 use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
 use reeve_domain::relocation::online::{self, plan};
 use reeve_domain::relocation::upgrade::Check;
 use reeve_domain::values::Name;
-use reeve_domain::{State, stored_text, version};
 
 use crate::{operation, time};
 use reeve_proto::v1::evacuated_tenant::{Method as WireMethod, State as WireState};

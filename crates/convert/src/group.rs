@@ -1,8 +1,8 @@
 //! Converts regions, groups, members and endpoints.
 
-use reeve_domain::group::features::{self, FeatureSupport, Level};
+use reeve_domain::group::external::features::{self, FeatureSupport, Level};
+use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, silence, updates};
-use reeve_domain::plan::AgentLiveness;
 use reeve_domain::{Stamp, State};
 
 use crate::time;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use reeve_domain::group::config::protected::{SettingError, VALUE_BYTES_MAX, check_setting, setting_name};
 use reeve_domain::group::config::{SETTINGS_MAX, SettingState, SettingStatus, Status, Update};
-use reeve_domain::group::protected::{SettingError, VALUE_BYTES_MAX, check_setting, setting_name};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, State};
 
@@ -28,7 +28,7 @@ pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
         restart_revision: config.restart_revision.0,
         read_revision: state.revision.0,
         restart_for_update: false,
-        logical_wal: reeve_domain::cdc::has_streams(state, group, true),
+        logical_wal: reeve_domain::stream::cdc::has_streams(state, group, true),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use reeve_domain::health::{Cause, Condition, DatabaseMeasurements, Grade, ProbeOutcome, Unready};
+use reeve_domain::monitoring::health::{Condition, DatabaseMeasurements, Grade};
+use reeve_domain::tenant::readiness::{Cause, ProbeOutcome, Unready};
 use reeve_domain::{Stamp, TenantId};
 
 use crate::text::plain;

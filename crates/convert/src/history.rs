@@ -1,8 +1,8 @@
 //! Converts the points and marks of the history of load.
 
 use reeve_domain::Stamp;
-use reeve_domain::usage::history::marks::{Kind, Mark};
-use reeve_domain::usage::history::{Figure, INTERVALS, Point};
+use reeve_domain::monitoring::history::marks::{Kind, Mark};
+use reeve_domain::monitoring::history::{Figure, INTERVALS, Point};
 
 use super::time;
 use reeve_proto::v1;

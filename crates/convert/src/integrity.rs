@@ -1,8 +1,8 @@
 //! Converts the reports and the results of integrity checks.
 
-use reeve_domain::group::features::{self, Feature};
+use reeve_domain::group::external::features::{self, Feature};
+use reeve_domain::group::integrity::{self, CAPABILITY, Check, DETAIL_BYTES_MAX, Report, SERVER};
 use reeve_domain::group::{Group, Member};
-use reeve_domain::integrity::{self, CAPABILITY, Check, DETAIL_BYTES_MAX, Report, SERVER};
 use reeve_domain::{Stamp, State, Tenant, TenantId};
 
 use crate::text::plain;

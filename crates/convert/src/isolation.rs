@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::isolation::{self, CheckCoverage, Finding, OPEN_MAX, ObservedFinding, Rule};
-use reeve_domain::plan::AgentLiveness;
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::machine::stored_text;
+use reeve_domain::tenant::isolation::{self, CheckCoverage, Finding, OPEN_MAX, ObservedFinding, Rule};
 use reeve_domain::values::Name;
-use reeve_domain::{Stamp, State, TenantId, stored_text};
+use reeve_domain::{Stamp, State, TenantId};
 
 use crate::text::plain;
 use crate::{BadField, time};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use reeve_domain::maintenance::task::Maintain;
-use reeve_domain::maintenance::{Job, Kind, Outcome, Run, TenantResult, plan};
-use reeve_domain::operation::WARNING;
+use reeve_domain::machine::operation::WARNING;
+use reeve_domain::tenant::maintenance::task::Maintain;
+use reeve_domain::tenant::maintenance::{Job, Kind, Outcome, Run, TenantResult, plan};
 use reeve_domain::{State, TenantId};
 
 use crate::{BadField, line, migration, time};

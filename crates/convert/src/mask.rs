@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use reeve_domain::backup::deleted;
-use reeve_domain::mask::Masking;
-use reeve_domain::mask::copy::{LIFETIME_MS_MAX, LIFETIME_MS_MIN};
-use reeve_domain::mask::rules::{BYTES_MAX, Rule, Rules, TableRule};
+use reeve_domain::backup::mask::Masking;
+use reeve_domain::backup::mask::copy::{LIFETIME_MS_MAX, LIFETIME_MS_MIN};
+use reeve_domain::backup::mask::rules::{BYTES_MAX, Rule, Rules, TableRule};
 use reeve_domain::{OperationId, State, TenantId};
 
 use crate::{BadField, time};

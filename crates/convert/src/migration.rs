@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use reeve_domain::migration::drift::Checked;
-use reeve_domain::migration::migrate::{Changed, LockLimits, Migrate, Repair};
-use reeve_domain::migration::rollout::{Budget, Rollout, Status, WAVES_MAX, WaveRule};
-use reeve_domain::migration::{HalfApplied, versions};
+use reeve_domain::schema::migration::drift::Checked;
+use reeve_domain::schema::migration::migrate::{Changed, LockLimits, Migrate, Repair};
+use reeve_domain::schema::migration::rollout::{Budget, Rollout, Status, WAVES_MAX, WaveRule};
+use reeve_domain::schema::migration::{HalfApplied, versions};
 use reeve_domain::{Operation, Stamp, State, Tenant};
 
 use crate::text::plain;

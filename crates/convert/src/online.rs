@@ -3,14 +3,15 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use reeve_domain::operation::{Goal, Progress, Status, StepResult, Task};
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Progress, Status, StepResult, Task};
+use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::plan::Plan;
 use reeve_domain::relocation::online::switch::{self, SetHold};
 use reeve_domain::relocation::online::{self, MoveProgress, Online, Options, Phase, SwitchMode};
-use reeve_domain::relocation::relocate::Move;
-use reeve_domain::resolve::Trust;
+use reeve_domain::tenant::resolve::Trust;
 use reeve_domain::values::Name;
-use reeve_domain::{Operation, Stamp, State, backup, version};
+use reeve_domain::{Operation, Stamp, State, backup};
 
 use crate::text::plain;
 use crate::{BadField, agent, endpoint, line, time};
@@ -333,7 +334,7 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
 /// Reads an agent's SyncMove.
 pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHold, BadField> {
     let (key, operation, direction) = agent::key_from_wire(wire.key.as_ref())?;
-    if direction != reeve_domain::operation::Direction::Forward {
+    if direction != reeve_domain::machine::operation::Direction::Forward {
         return Err(BadField::new("key.direction", "must be forward; an undo has ended the hold"));
     }
     Ok(SetHold {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use reeve_domain::operation::{
+use reeve_domain::machine::operation::{
     Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task, WARNING,
 };
-use reeve_domain::{Operation, State, stored_text};
+use reeve_domain::machine::stored_text;
+use reeve_domain::{Operation, State};
 
 use crate::{BadField, time};
 use reeve_proto::v1;

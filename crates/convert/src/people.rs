@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use reeve_domain::identity::profile::{Profile, short_id};
+use reeve_domain::access::identity::profile::{Profile, short_id};
 
 use reeve_proto::v1;
 

@@ -1,6 +1,7 @@
 //! Converts the refusals of the state machine to gRPC errors.
 
-use reeve_domain::{Refusal, stored_text};
+use reeve_domain::Refusal;
+use reeve_domain::machine::stored_text;
 use reeve_proto::error::{Reason, field, status};
 use tonic::Status;
 

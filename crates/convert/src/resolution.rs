@@ -2,8 +2,8 @@
 
 use reeve_domain::Resolution;
 use reeve_domain::group::Endpoint;
-use reeve_domain::resolve::Trust;
 use reeve_domain::tenant::Status;
+use reeve_domain::tenant::resolve::Trust;
 
 use crate::{claim, endpoint, not_ready, settings};
 use reeve_proto::v1;

@@ -1,7 +1,7 @@
 //! Converts schema channels and pushes between the wire and the domain.
 
 use reeve_domain::State;
-use reeve_domain::migration::versions;
+use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::options::{self, Options};
 use reeve_domain::schema::settings::{self, Settings};
 use reeve_domain::schema::{Baseline, Channel, ChunkHash, File, Migration, Push};

@@ -1,6 +1,6 @@
 //! Converts what is installed with a member's PostgreSQL.
 
-use reeve_domain::group::software::Software;
+use reeve_domain::group::updates::software::Software;
 
 use crate::text::plain;
 use reeve_proto::v1::MemberSoftware;

@@ -1,16 +1,17 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
 use reeve_domain::backup::export::Export;
-use reeve_domain::backup::restore::{Loaded, Restore, Source};
+use reeve_domain::backup::restore::{Loaded, Restore, Source, differences};
 use reeve_domain::backup::take::{Take, Taken};
-use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
-use reeve_domain::erasure;
-use reeve_domain::maintenance::task::INVALID_INDEXES_MAX;
-use reeve_domain::migration::trial::Trial;
-use reeve_domain::operation::{Goal, StepResult, Task};
+use reeve_domain::backup::wal_archive::deleted_tenants;
+use reeve_domain::backup::{self, BackupRef, deleted};
+use reeve_domain::machine::operation::{Goal, StepResult, Task};
+use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::slot_name;
-use reeve_domain::relocation::relocate::Move;
 use reeve_domain::relocation::whole_server::{self, ServerRestore};
+use reeve_domain::schema::migration::trial::Trial;
+use reeve_domain::tenant::erasure;
+use reeve_domain::tenant::maintenance::task::INVALID_INDEXES_MAX;
 use reeve_domain::{Operation, Stamp, State};
 
 use crate::text::plain;
@@ -135,7 +136,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             database: staged,
             source: Some(v1::load_database::Source::Upload(transfer(operation))),
             schema_version: *schema_version,
-            allow_gaps: state.cluster.version >= reeve_domain::version::RELEASE_0_2,
+            allow_gaps: state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_2,
             accept_differences: restore.accept_differences,
         }),
         (_, Goal::LoadDatabase) if restore.masking.is_some() => Input::LoadDatabase(v1::LoadDatabase {
@@ -211,7 +212,7 @@ fn arrival_input(
 }
 
 fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
-    let slug = deleted::slug_of(state, former::current_id(state, &take.backup.owner));
+    let slug = deleted::slug_of(state, deleted_tenants::current_id(state, &take.backup.owner));
     v1::TakeBackup {
         backup: Some(backup_ref(&take.backup)),
         store_has_backups: erasure::erase::has_backups(state, &take.backup.store),

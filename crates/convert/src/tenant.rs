@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use reeve_domain::operation::SchedulingOptions;
+use reeve_domain::machine::operation::SchedulingOptions;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::{AccessMode, Class, Setting, Status};
 use reeve_domain::values::{Cidr, Claim, Name, Slug};
@@ -22,8 +22,9 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         AccessMode::ReadOnly => v1::tenant::AccessMode::ReadOnly,
         AccessMode::Fenced => v1::tenant::AccessMode::Fenced,
     };
-    let version_name =
-        |version| reeve_domain::migration::versions::name(state, &from.schema.channel, version).to_owned();
+    let version_name = |version| {
+        reeve_domain::schema::migration::versions::name(state, &from.schema.channel, version).to_owned()
+    };
     v1::Tenant {
         id: from.id.to_string(),
         slug: from.slug.to_string(),
@@ -53,7 +54,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         target_version_name: version_name(from.schema.target),
         allowlist_cidrs: from.allowlist.iter().map(ToString::to_string).collect(),
         limits: Some(v1::Limits { connections: from.connections_max }),
-        quota: reeve_domain::usage::limits::quota_of(state, &from.id).map(super::usage::quota),
+        quota: reeve_domain::tenant::limits::quota_of(state, &from.id).map(super::usage::quota),
         settings: Some(crate::settings(&from.settings)),
         labels: from.labels.clone().into_iter().collect(),
         etag: from.etag(),

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
+use reeve_domain::group::usage::disk::{Disk, Level, Purpose};
+use reeve_domain::group::usage::{Load, Report};
+use reeve_domain::monitoring::top_tenants::By;
 use reeve_domain::tenant::Update;
-use reeve_domain::usage::disk::{Disk, Level, Purpose};
-use reeve_domain::usage::limits::{Quota, Set, SetQuota};
-use reeve_domain::usage::top::By;
-use reeve_domain::usage::{Load, Report};
+use reeve_domain::tenant::limits::{Quota, Set, SetQuota};
 use reeve_domain::values::Name;
 
 use super::{BadField, class_from_wire, time};

@@ -1,9 +1,10 @@
 //! Converts WAL archives' names and reports, and a tenant's restore window.
 
+use reeve_domain::backup::restore::window;
 use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
-use reeve_domain::backup::window;
+use reeve_domain::cluster::version;
 use reeve_domain::values::Name;
-use reeve_domain::{Epoch, Stamp, State, TenantId, version};
+use reeve_domain::{Epoch, Stamp, State, TenantId};
 
 use crate::{BadField, line, text, time};
 use reeve_proto::v1;

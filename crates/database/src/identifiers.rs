@@ -1,8 +1,8 @@
 //! Quotes identifiers and literals. All dynamically built SQL passes through here.
 
 use reeve_domain::TenantId;
+use reeve_domain::access::database_login::{self, Access};
 use reeve_domain::ids::LoginId;
-use reeve_domain::login::{self, Access};
 use sqlx::AssertSqlSafe;
 
 /// A role or database of a tenant, or one of the control roles: letters, digits and '_' only.
@@ -37,7 +37,7 @@ impl Ident {
 
     /// The role of a personal login.
     pub fn login(tenant: &TenantId, access: Access, id: &LoginId) -> Ident {
-        Ident(login::role(tenant, access, id))
+        Ident(database_login::role(tenant, access, id))
     }
 
     /// Reads the name of a personal login's role.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use reeve_domain::redact::Allowlist;
+use reeve_domain::monitoring::redact::Allowlist;
 use sqlx::postgres::PgDatabaseError;
 use sqlx::{PgConnection, Row};
 

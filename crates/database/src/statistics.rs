@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::monitoring::health::DatabaseMeasurements;
 use sqlx::Row;
 
 use crate::error::Error;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_convert as convert;
-use reeve_domain::encryption::{Folder, Report, Status};
+use reeve_domain::group::encryption::{Folder, Report, Status};
 use reeve_proto::v1::EncryptionReport;
 
 use crate::handle::Host;

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use reeve_domain::keys::{Provider, Ring};
+use reeve_domain::cluster::keys::{Provider, Ring};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 

@@ -10,8 +10,10 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::{Mutex, RwLock};
 use reeve_domain::Stamp;
 use reeve_domain::backup::wal_archive::passphrase_purpose;
+use reeve_domain::cluster::keys::{
+    FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id,
+};
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::keys::{FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id};
 use reeve_domain::secret::Sealed;
 use zeroize::Zeroizing;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use reeve_domain::keys::Ring;
+use reeve_domain::cluster::keys::Ring;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_storage::envelope::{self, DerivationKey, EnvelopeKey};
 use zeroize::Zeroizing;

@@ -8,7 +8,7 @@
 //! the recovery key are enough to read it, whichever step of a rotation it was last written in.
 
 use reeve_domain::backup::key_aad;
-use reeve_domain::keys::{Kind, Ring};
+use reeve_domain::cluster::keys::{Kind, Ring};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::{TenantId, digest};
 use reeve_storage::envelope;

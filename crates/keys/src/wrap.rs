@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reeve_domain::keys::Ring;
+use reeve_domain::cluster::keys::Ring;
 use reeve_storage::envelope::EnvelopeKey;
 use zeroize::Zeroizing;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use reeve_domain::access_policy::Resource;
+use reeve_domain::access::policy::Resource;
 use reeve_domain::{State, Tenant, TenantId};
 
 use crate::rule::{self, Rule};

@@ -7,7 +7,7 @@ use cedar_policy::{
     AuthorizationError, Authorizer, Context, Entities, Entity, EntityId, EntityUid, PolicyId, PolicySet,
     PrincipalConstraint, Request, RestrictedExpression as Expression,
 };
-use reeve_domain::policy::Role;
+use reeve_domain::access::role::Role;
 
 use crate::rule::Rule;
 use crate::{ActionSpec, ResourceKey, Subject, Verdict};

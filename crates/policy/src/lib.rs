@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use reeve_domain::policy::Role;
+use reeve_domain::access::role::Role;
 
 pub use engine::{Engine, ResourceKey, Scope};
 pub use rule::Invalid;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cedar_policy::{PolicySet, Schema, ValidationMode, Validator};
-use reeve_domain::policy::Role;
+use reeve_domain::access::role::Role;
 
 use crate::ActionSpec;
 use crate::rule::{self, Invalid, Rule};

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use reeve_domain::access_policy::Resource;
+use reeve_domain::access::policy::Resource;
 
 use super::*;
 

@@ -60,7 +60,7 @@ pub fn capabilities(server: &Server) -> Vec<String> {
     if client_programs::are_in(&server.connector().programs.bin_dir) {
         names.push(PG_DUMP.to_owned());
     }
-    names.extend(server.sees_tls().then(|| reeve_domain::isolation::SEES_TLS.to_owned()));
+    names.extend(server.sees_tls().then(|| reeve_domain::tenant::isolation::SEES_TLS.to_owned()));
     names
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use reeve_database::Error;
 use reeve_database::server::Server;
-use reeve_domain::group::features::{self, FeatureSupport};
+use reeve_domain::group::external::features::{self, FeatureSupport};
 
 use super::login::{self, Login};
 use super::{PG_DUMP, address, capabilities, connect, password, plain_ca_file, settings, tls};

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_database::schema::{Channel, templates};
-use reeve_domain::migration::trial;
+use reeve_domain::schema::migration::trial;
 use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, SchemaFile, SchemaMigration};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::squash::Baseline;
@@ -107,7 +107,7 @@ impl PushedChannels {
 }
 
 fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
-    if listing.layout == reeve_domain::schema::templates::LAYOUT {
+    if listing.layout == reeve_domain::schema::code_migrations::LAYOUT {
         return templates::parse(listing, |file| unpack(file, chunks));
     }
     let unknown = |_| invalid(format!("this agent cannot read the layout {}; upgrade it", listing.layout));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use reeve_database::Error;
 use reeve_database::isolation::found;
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::round_robin::RoundRobin;
 
 /// Consecutive inconclusive probes that make a finding.

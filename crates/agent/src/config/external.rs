@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use reeve_config::{Error, Layered};
-use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_domain::cluster::keys::{Auth, Provider, ProviderKind};
 use serde::{Deserialize, Serialize};
 
 use super::endpoints::check_host;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use reeve_config::{Error, Layered, Sources};
 use reeve_database::isolation::AllowedObjects;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_domain::values::Cidr;
 use reeve_host::installation::settings::{AuditSettings, LogRetention, StandbyConfig};
 use reeve_host::members::standbys::STANDBY;

@@ -27,7 +27,7 @@ use reeve_database::schema::Channel;
 use reeve_database::tenant::{Slot, TenantSpec};
 use reeve_database::{Error, marks};
 use reeve_domain::TenantId;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_domain::values::Cidr;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::members::standbys;

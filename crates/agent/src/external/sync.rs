@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_client::grpc::{Api, reason};
-use reeve_domain::replication::Role;
+use reeve_domain::group::replication::Role;
 use reeve_host::Mode;
 use reeve_host::replication::Status;
 use reeve_proto::v1::{ErrorReason, MemberRole, ReplicationReport, SyncReplicationRequest, Topology};

@@ -6,7 +6,7 @@ use reeve_database::logins::reader::write_privilege;
 use reeve_database::logins::roles;
 use reeve_database::roles::expiring;
 use reeve_domain::TenantId;
-use reeve_domain::login::Access;
+use reeve_domain::access::database_login::Access;
 
 use super::Hosting;
 

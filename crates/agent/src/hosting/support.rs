@@ -3,15 +3,16 @@
 use reeve_database::Error;
 use reeve_database::server::capabilities::MISSING_CAPABILITY;
 use reeve_database::tenant::TenantSpec;
-use reeve_domain::operation::Goal;
-use reeve_domain::{audit_store, integrity, replication};
+use reeve_domain::audit::store::reports;
+use reeve_domain::group::{integrity, replication};
+use reeve_domain::machine::operation::Goal;
 
 use super::Hosting;
 
 /// The steps that restore a whole server from its WAL archive.
 const FROM_WAL_ARCHIVE: [Goal; 3] = [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase];
 const OWN_CAPABILITIES: [&str; 3] =
-    [audit_store::alerts::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
+    [reports::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
 
 impl Hosting {
     /// Whether the agent announces this step or capability to the registry.

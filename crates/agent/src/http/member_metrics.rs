@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use reeve_domain::replication::Role;
+use reeve_domain::group::replication::Role;
 use reeve_host::replication::Status;
 
 const ROLES: [(Role, &str); 5] = [

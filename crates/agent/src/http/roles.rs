@@ -5,7 +5,7 @@
 use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
-use reeve_domain::replication::{LEASE_MS, Role};
+use reeve_domain::group::replication::{LEASE_MS, Role};
 use reeve_host::Mode;
 use reeve_host::replication::Status;
 use tokio::sync::watch;

@@ -9,8 +9,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use reeve_database::usage::Sample;
 use reeve_database::usage::load::Counters;
-use reeve_domain::usage::Load;
-use reeve_domain::usage::disk::{Disk, Purpose};
+use reeve_domain::group::usage::Load;
+use reeve_domain::group::usage::disk::{Disk, Purpose};
 
 /// Tenants with counters: those with the most query time. Tenants with a quota's series: those that are closest to it.
 const TENANTS_MAX: usize = 200;
@@ -155,7 +155,7 @@ impl UsageMetrics {
 #[cfg(test)]
 pub(super) mod tests {
     use reeve_domain::TenantId;
-    use reeve_domain::usage::limits::Quota;
+    use reeve_domain::tenant::limits::Quota;
 
     use super::*;
     use reeve_database::usage::load::Database;

@@ -11,7 +11,7 @@ use reeve_database::logins::Wanted;
 use reeve_database::logins::reader::{self, Readiness};
 use reeve_database::logins::roles::{self, Role};
 use reeve_domain::TenantId;
-use reeve_domain::login::Access;
+use reeve_domain::access::database_login::Access;
 use reeve_host::Mode;
 use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
 use tokio::time::{Instant, timeout};
@@ -161,7 +161,7 @@ impl Reconciler {
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
                     // An account that can create a read-only login has no other warning.
-                    warning = reeve_domain::login::printable(&found);
+                    warning = reeve_domain::access::database_login::printable(&found);
                     String::new()
                 }
                 Readiness::Waiting => return Ok(None),
@@ -179,7 +179,7 @@ impl Reconciler {
         }
         Ok(Some(LoginStatus {
             ready,
-            disabled_because: reeve_domain::login::printable(&disabled_because),
+            disabled_because: reeve_domain::access::database_login::printable(&disabled_because),
             warning,
         }))
     }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use reeve_convert::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
-use reeve_domain::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
+use reeve_domain::cluster::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
 use reeve_domain::tenant::Schema;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, TenantId};

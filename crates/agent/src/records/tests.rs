@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::agent_record::{NUMBER_MAX, Statement};
+use reeve_domain::cluster::agent_record::{NUMBER_MAX, Statement};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, TenantId};
 use reeve_pki::{Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca};

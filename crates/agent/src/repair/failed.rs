@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::isolation::ObservedFinding;
+use reeve_domain::tenant::isolation::ObservedFinding;
 
 /// How many rounds have found each open finding that should have been repaired.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl FailedRepairs {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::isolation::Rule;
+    use reeve_domain::tenant::isolation::Rule;
 
     use super::*;
 

@@ -18,7 +18,7 @@ use reeve_database::provision::{CANARY, database_settings};
 use reeve_database::roles::log_every_statement;
 use reeve_database::{Error, Server, Statement, marks};
 use reeve_domain::TenantId;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 
 use crate::credentials::Login;
 use crate::hosting::Hosting;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use reeve_database::backoff::Backoff;
 use reeve_database::isolation::AllowedObjects;
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
 
 /// Tracks since when the registry has known all leftovers of each deleted tenant, and the failed removals.

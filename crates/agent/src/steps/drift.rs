@@ -12,7 +12,7 @@ use reeve_database::schema::objects::{Expected, Objects};
 use reeve_database::schema::{Channel, pending, templates};
 use reeve_database::scram::random_password;
 use reeve_database::tenant::{Slot, TenantSpec};
-use reeve_domain::migration::drift::DIFFERENCES_MAX;
+use reeve_domain::schema::migration::drift::DIFFERENCES_MAX;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;

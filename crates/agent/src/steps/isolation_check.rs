@@ -1,7 +1,7 @@
 //! The step `audit`: runs the isolation checks for one tenant and fails on any finding.
 
 use reeve_database::Error;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;

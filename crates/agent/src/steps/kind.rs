@@ -3,8 +3,8 @@
 use std::fmt;
 
 use reeve_database::Error;
-use reeve_domain::backup::differences;
-use reeve_domain::operation::Goal;
+use reeve_domain::backup::restore::differences;
+use reeve_domain::machine::operation::Goal;
 use reeve_domain::tenant::database_settings;
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::step_order::Input;
@@ -85,7 +85,7 @@ impl StepKind {
             database_settings::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
             reeve_domain::schema::options::CAPABILITY,
-            reeve_domain::mask::CAPABILITY,
+            reeve_domain::backup::mask::CAPABILITY,
         ];
         let names = kinds.map(StepKind::name).chain(capabilities);
         names.map(str::to_owned).collect()

@@ -6,7 +6,7 @@
 use reeve_database::Error;
 use reeve_database::maintenance::{self, Maintenance, catalogs};
 use reeve_database::roles::migrator;
-use reeve_domain::maintenance::task::INVALID_INDEXES_MAX;
+use reeve_domain::tenant::maintenance::task::INVALID_INDEXES_MAX;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, step_report};

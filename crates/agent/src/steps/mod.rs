@@ -45,7 +45,7 @@ use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
 use reeve_database::schema::Channel;
 use reeve_database::tenant::TenantSpec;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::{StepKey, step_order};
 

@@ -3,7 +3,7 @@
 use reeve_database::Error;
 use reeve_database::provision::tenant_roles;
 use reeve_database::scram::verifier;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;

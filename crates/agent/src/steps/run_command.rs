@@ -16,7 +16,7 @@ use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::{Channel, extensions, privileges};
-use reeve_domain::migration::rollout::NO_RUNNER;
+use reeve_domain::schema::migration::rollout::NO_RUNNER;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, RunCommand};

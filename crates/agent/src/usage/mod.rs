@@ -23,7 +23,7 @@ use reeve_client::grpc::Api;
 use reeve_convert::usage as convert;
 use reeve_database::usage::{QUERY_TIMEOUT, Sample, load, sizes};
 use reeve_domain::TenantId;
-use reeve_domain::usage::limits::Quota;
+use reeve_domain::tenant::limits::Quota;
 use reeve_host::disk::usage::Disks;
 use reeve_proto::v1;
 use tokio::sync::watch;

@@ -12,7 +12,7 @@ use reeve_database::online::slot::{self, Slot};
 use reeve_database::online::source::{self, PREFIX, Source};
 use reeve_database::usage::Sample;
 use reeve_database::{Error, Server};
-use reeve_domain::usage::disk::{Disk, Purpose};
+use reeve_domain::group::usage::disk::{Disk, Purpose};
 use reeve_domain::{OperationId, TenantId};
 use reeve_host::Mode;
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use reeve_agent::repair;
 use reeve_database::identifiers::RoleSuffix;
 use reeve_domain::TenantId;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_domain::values::Cidr;
 use reeve_host::Host;
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};

@@ -14,7 +14,7 @@ use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::scram::{random_password, verifier};
 use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
-use reeve_domain::health::Cause;
+use reeve_domain::tenant::readiness::Cause;
 use sqlx::Connection;
 use tokio::time::Instant;
 use zeroize::Zeroizing;

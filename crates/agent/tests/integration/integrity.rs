@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use reeve_database::integrity::list;
-use reeve_domain::integrity::SERVER;
+use reeve_domain::group::integrity::SERVER;
 use reeve_host::integrity::{Outcome, check};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use reeve_database::backup::side::SideDatabase;
 use reeve_database::isolation::CheckTarget;
 use reeve_database::online::apply::{self, Applier};
 use reeve_database::scram::{random_password, verifier};
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_host::outcome::Outcome;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{AdmitChanges, FinishCopy};

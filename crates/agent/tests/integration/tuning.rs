@@ -6,7 +6,7 @@ use reeve_database::isolation::CheckTarget;
 use reeve_domain::Revision;
 use reeve_domain::group::config::SettingState::{self, Applied, Overridden, PendingRestart, Rejected};
 use reeve_domain::group::config::{Config, Setting};
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_host::Host;
 use reeve_host::reconfigure::apply_config;
 use reeve_host::reconfigure::status::settings_status;
@@ -220,7 +220,7 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
     }
     // No setting that the isolation check insists on can be changed through the registry.
     for (name, _) in host.config_files().wanted_settings() {
-        assert!(reeve_domain::group::protected::protection(name, "x").is_some(), "{name}");
+        assert!(reeve_domain::group::config::protected::protection(name, "x").is_some(), "{name}");
     }
 }
 

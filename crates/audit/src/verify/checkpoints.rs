@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, stream};
 use reeve_domain::Stamp;
 use reeve_domain::audit::Head;
-use reeve_domain::audit_store::layout;
+use reeve_domain::audit::store::layout;
 use reeve_domain::digest::{self, Hash};
 use reeve_storage::store::{Store, StoreError};
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures::{StreamExt, stream};
-use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_domain::values::Name;
 use reeve_proto::audit_segment::{Checked, Head};
 use reeve_storage::store::{Store, StoreError};

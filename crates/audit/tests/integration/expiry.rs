@@ -5,7 +5,7 @@ use std::fs;
 use reeve_audit::expire;
 use reeve_audit::verify::{self, Kind};
 use reeve_domain::TenantId;
-use reeve_domain::checkpoint::Settings;
+use reeve_domain::audit::checkpoint::Settings;
 use reeve_storage::store::{Location, S3Settings, Store};
 
 use crate::fixture::{A, B, DAY, Registry, kinds};

@@ -2,7 +2,7 @@
 
 use reeve_audit::objects;
 use reeve_audit::verify::Kind;
-use reeve_domain::audit_store::layout;
+use reeve_domain::audit::store::layout;
 use reeve_storage::store::{Location, ObjectLock, Put, S3Settings, Store};
 use reeve_support::key_services::Kms;
 

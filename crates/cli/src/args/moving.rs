@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use reeve_client::v1;
 use reeve_convert::online::{MAX_PAUSE_MS, TRANSACTION_WAIT_MS};
 use reeve_convert::time;
-use reeve_domain::version::RELEASE_0_3;
+use reeve_domain::cluster::version::RELEASE_0_3;
 
 use crate::failure::Failure;
 use crate::session::{self, Session};

@@ -2,7 +2,7 @@
 
 use reeve_client::v1;
 use reeve_convert::audit_event::event_from_wire;
-use reeve_domain::audit_store::search::Event;
+use reeve_domain::audit::store::search::Event;
 use serde::Serialize;
 
 use crate::failure::Failure;

@@ -7,7 +7,7 @@ use reeve_audit::checkpoint::{Hex, Signed};
 use reeve_audit::verify::{Kind, Problem, Report, Trust};
 use reeve_domain::Stamp;
 use reeve_domain::audit::Head;
-use reeve_domain::checkpoint::RETENTION_DAYS_DEFAULT;
+use reeve_domain::audit::checkpoint::RETENTION_DAYS_DEFAULT;
 use reeve_storage::store::{Location, Store};
 use serde::Serialize;
 

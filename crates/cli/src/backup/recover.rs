@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use reeve_client::v1::{self, evacuated_tenant};
-use reeve_domain::plan::AGENT_SILENT_MS;
+use reeve_domain::group::liveness::AGENT_SILENT_MS;
 use serde::Serialize;
 
 use super::{evacuation, refused};

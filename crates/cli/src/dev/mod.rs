@@ -229,7 +229,7 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
 
 /// None while a fleet that was kept from an earlier release has yet to raise its cluster version.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
-    let ttl = Duration::from_millis(reeve_domain::identity::session::LINK_TTL_MS_MAX);
+    let ttl = Duration::from_millis(reeve_domain::access::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };
     let mut client = fleet.nodes().first()?.api().identities();
     let link = client.create_sign_in_link(request).await.ok()?.into_inner();

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
-use reeve_domain::group::protected::setting_name;
+use reeve_domain::group::config::protected::setting_name;
 
 use super::wait;
 use crate::args::dry_run::DryRunArgs;

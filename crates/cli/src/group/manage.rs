@@ -1,6 +1,6 @@
 //! `reeve group pause`, `resume`, `durability`, `remove-member` and `reinit`: changes a group's standbys and failover settings.
 
-use reeve_domain::group::features::Feature;
+use reeve_domain::group::external::features::Feature;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};

@@ -15,7 +15,7 @@ mod wait;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
-use reeve_domain::group::features::Feature;
+use reeve_domain::group::external::features::Feature;
 
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;

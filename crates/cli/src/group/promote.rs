@@ -3,7 +3,7 @@
 use clap::Args;
 use reeve_client::v1::manage_replication_request::{self as request, Action};
 use reeve_client::v1::{ReplicationPhase, ReplicationStatus};
-use reeve_domain::group::features::Feature;
+use reeve_domain::group::external::features::Feature;
 
 use super::config::Options;
 use super::manage::{Change, confirm};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_domain::cluster::keys::{Auth, Provider, ProviderKind};
 use toml::{Table, Value};
 
 use super::server_url::{self, ServerUrl};

@@ -129,7 +129,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
 async fn list(session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::ListEnrollmentTokensRequest {
         // One page holds them all.
-        page_size: reeve_domain::identity::enrollment::TOKENS_MAX as u32,
+        page_size: reeve_domain::access::identity::enrollment::TOKENS_MAX as u32,
         ..Default::default()
     });
     let page = session.api()?.identities().list_enrollment_tokens(request).await?.into_inner();

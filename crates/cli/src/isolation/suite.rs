@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args as ClapArgs;
-use reeve_domain::isolation::ESCAPES_NOT_CHECKED;
+use reeve_domain::tenant::isolation::ESCAPES_NOT_CHECKED;
 use serde::Serialize;
 
 use super::{ReportArgs, everybody, findings, scan_one, was_checked};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use reeve_client::v1;
 use reeve_convert::key::recovery_subject;
-use reeve_domain::keys::Ring;
+use reeve_domain::cluster::keys::Ring;
 use reeve_keys::{KeyFile, KeyProvider, KeyRing, RecoveryKey};
 use reeve_storage::store::error_chain;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use reeve_client::v1::{self, maintenance::Kind};
 use reeve_convert::time;
-use reeve_domain::maintenance::{CONFIRMATION, PER_GROUP_MAX};
+use reeve_domain::tenant::maintenance::{CONFIRMATION, PER_GROUP_MAX};
 
 use super::AnswerArgs;
 use crate::args::confirm::{self, Confirmation};

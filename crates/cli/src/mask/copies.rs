@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use reeve_client::v1;
 use reeve_convert::time::duration;
-use reeve_domain::version::{RELEASE_0_2, RELEASE_0_3};
+use reeve_domain::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use serde::Serialize;
 
 use super::{refused, too_old};

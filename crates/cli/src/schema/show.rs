@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use futures::{StreamExt, stream};
 use reeve_client::v1;
-use reeve_domain::redact::Allowlist;
+use reeve_domain::monitoring::redact::Allowlist;
 use reeve_schema::{File, chunks};
 
 use super::Versions;

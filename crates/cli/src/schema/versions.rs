@@ -1,7 +1,7 @@
 //! Reads and prints versions by the names that the team uses.
 
 use reeve_client::v1;
-use reeve_domain::migration::names::{self, Found};
+use reeve_domain::schema::migration::version_names::{self, Found};
 use reeve_schema::Layout;
 
 use crate::args::question;
@@ -51,7 +51,8 @@ impl Versions {
 
     pub(crate) fn find(&self, text: &str) -> Result<Found, String> {
         let versions = self.0.versions.iter();
-        let versions: Vec<names::Version<'_>> = versions.map(|one| (one.name.as_str(), path(one))).collect();
+        let versions: Vec<version_names::Version<'_>> =
+            versions.map(|one| (one.name.as_str(), path(one))).collect();
         // Diesel's table has a folder's date without the dashes.
         let date = text.trim();
         let is_date =
@@ -65,7 +66,7 @@ impl Versions {
                 "{date} was not found among the channel's versions; give the version's whole name, or 0 for the empty database"
             ));
         }
-        names::find(&self.0.name, &versions, text)
+        version_names::find(&self.0.name, &versions, text)
     }
 
     /// Says which file a bare number is. If it could mean another and `may_ask`, a person at a terminal chooses.

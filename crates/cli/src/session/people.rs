@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_convert::people::People;
-use reeve_domain::identity::profile;
+use reeve_domain::access::identity::profile;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::Session;

@@ -55,7 +55,7 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
     for constant in captures(&format!(r"{given}(?:\w+::)*{CODE}\b"), &agent)? {
         codes.extend(captures(&format!(r#"const {constant}: &str = "{CODE}""#), &agent)?);
     }
-    let operations = source(&crates.join("domain/src/operation"))?;
+    let operations = source(&crates.join("domain/src/machine/operation"))?;
     codes.extend(captures(&format!(r#""{CODE}""#), &operations)?);
     for known in ["SCHEMA_DRIFT", "FINDING", "LEAK", "BAD_ORDER", "CANCELLED"] {
         ensure!(codes.contains(known), "the search no longer finds {known}: {codes:?}");

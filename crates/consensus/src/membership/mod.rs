@@ -347,7 +347,7 @@ impl Consensus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use reeve_domain::state::Node;
+    use reeve_domain::machine::state::Node;
 
     fn roll(ids: &[u64]) -> State {
         let mut state = State::default();

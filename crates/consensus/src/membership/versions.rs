@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_domain::version::{self, Versions};
+use reeve_domain::cluster::version::{self, Versions};
 use reeve_domain::{Command, NodeId, Refusal, State};
 use reeve_proto::internal::v1 as wire;
 use tokio::time::Instant;
@@ -147,7 +147,7 @@ impl Consensus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use reeve_domain::state::Node;
+    use reeve_domain::machine::state::Node;
 
     fn known(program: &str, silence_ms: u32) -> Vec<wire::Known> {
         vec![wire::Known { node: 2, version_min: 1, version_max: 1, program: program.to_owned(), silence_ms }]

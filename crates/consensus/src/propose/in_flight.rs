@@ -71,7 +71,7 @@ impl InFlightRequests {
 #[cfg(test)]
 mod tests {
     use reeve_domain::audit::Seed;
-    use reeve_domain::request::Key;
+    use reeve_domain::machine::request::Key;
     use reeve_domain::{Actor, Command, RequestId, Stamp};
 
     use super::*;

@@ -19,7 +19,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use reeve_codec::proposal;
 pub use reeve_codec::proposal::ForwardedProposal;
 pub(crate) use reeve_codec::proposal::LeaderDecision;
-use reeve_domain::version::entry_format;
+use reeve_domain::cluster::version::entry_format;
 use reeve_domain::{Entry, Refusal};
 use reeve_proto::internal::v1 as wire;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -275,12 +275,12 @@ impl Consensus {
         let bytes_max = match &entry.command {
             reeve_domain::Command::PushSchema(_)
             | reeve_domain::Command::Cdc(
-                reeve_domain::cdc::Order::Create(_) | reeve_domain::cdc::Order::Edit(_),
+                reeve_domain::stream::cdc::Order::Create(_) | reeve_domain::stream::cdc::Order::Edit(_),
             )
-            | reeve_domain::Command::Migration(reeve_domain::migration::Order::TryPush(_)) => {
+            | reeve_domain::Command::Migration(reeve_domain::schema::migration::Order::TryPush(_)) => {
                 LARGE_ENTRY_BYTES_MAX
             }
-            reeve_domain::Command::Backup(order) if reeve_domain::mask::rules_of(order).is_some() => {
+            reeve_domain::Command::Backup(order) if reeve_domain::backup::mask::rules_of(order).is_some() => {
                 LARGE_ENTRY_BYTES_MAX
             }
             _ => ENTRY_BYTES_MAX,

@@ -10,8 +10,9 @@
 use std::io::{self, Read, Write};
 
 use reeve_codec::state as codec;
-use reeve_domain::state::pieces::{self, InvalidPieces, StateAssembler};
-use reeve_domain::{State, version};
+use reeve_domain::State;
+use reeve_domain::cluster::version;
+use reeve_domain::machine::state::pieces::{self, InvalidPieces, StateAssembler};
 use rmp_serde::decode::Error;
 use serde::{Deserialize, Serialize};
 

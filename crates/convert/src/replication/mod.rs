@@ -5,12 +5,13 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::agent_record::NUMBER_MAX;
+use reeve_domain::cluster::agent_record::NUMBER_MAX;
 use reeve_domain::group::policy::Edit;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{
+    Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus, lease,
+};
 use reeve_domain::group::{Group, admission};
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::lease;
-use reeve_domain::replication::{Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision, State};
 pub use status::{LeaderView, external_status, status};
@@ -23,7 +24,7 @@ use reeve_proto::v1::manage_replication_request::Action as WireAction;
 /// More than a group has, because a primary may still list members that were just removed.
 const STANDBYS_MAX: usize = 16;
 /// More than a group has streams, because a standby may still have the slots of earlier generations.
-const SLOTS_MAX: usize = 2 * reeve_domain::cdc::PER_GROUP_MAX;
+const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 

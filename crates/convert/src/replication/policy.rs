@@ -1,7 +1,7 @@
 //! Reads changes of zones, priorities, maintenance windows and the threshold for slow statements.
 
 use reeve_domain::group::policy::{Edit, PRIORITY_MAX, SLOW_STATEMENT_MS};
-use reeve_domain::group::window::Window;
+use reeve_domain::group::updates::window::Window;
 
 use super::name;
 use crate::{BadField, time};

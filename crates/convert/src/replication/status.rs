@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::group::{Group, Member, failover, handover};
-use reeve_domain::replication::{
-    AUTOMATIC, Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, plan,
+use reeve_domain::group::external::handover;
+use reeve_domain::group::replication::{
+    AUTOMATIC, Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, failover, plan,
 };
+use reeve_domain::group::{Group, Member};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 

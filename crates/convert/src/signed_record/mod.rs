@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
-use reeve_domain::agent_record::{FORMAT, NumberOutOfRange, Statement};
+use reeve_domain::cluster::agent_record::{FORMAT, NumberOutOfRange, Statement};
 use reeve_pki::certificate::{self, Certificate};
 use reeve_pki::credentials::{self, Credentials, chain_verifier};
 use reeve_pki::spiffe::Kind;

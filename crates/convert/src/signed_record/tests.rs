@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use reeve_domain::agent_record::{FORMAT, NUMBER_MAX, Statement, StatementBody};
+use reeve_domain::cluster::agent_record::{FORMAT, NUMBER_MAX, Statement, StatementBody};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, TenantId};
 use reeve_pki::{Authority, Issuer, KeyRequest, SpiffeId, Usage, ca};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::backup::differences::{KEPT_MAX, RESTORE_DIFFERS};
+use reeve_domain::backup::restore::differences::{KEPT_MAX, RESTORE_DIFFERS};
 
 use crate::error::Error;
 

@@ -1,7 +1,7 @@
 //! F13 within one database: objects and privileges that could give access outside it.
 
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule, inside};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule, inside};
 
 use super::streams::Registered;
 use super::{AllowedObjects, found};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::{CheckTarget, found, tenant};

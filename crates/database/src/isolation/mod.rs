@@ -15,7 +15,7 @@ pub use self::shared_server::trusted_roles;
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{DETAIL_BYTES_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX};
+use reeve_domain::tenant::isolation::{DETAIL_BYTES_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX};
 use sqlx::PgConnection;
 
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Checks instance-wide state: database privileges, roles, sessions, settings and tablespaces.
 
-use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::{AllowedObjects, CheckTarget, found, shared_server, tenant};

@@ -3,7 +3,7 @@
 //! They find extra privileges of this cluster's tenants, and privileges that let an unprivileged foreign role into a
 //! tenant's database. An object that this cluster did not create is foreign even if it has a tenant's name.
 
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::shared_catalogs::{tenant_in, tenant_of};

@@ -3,8 +3,8 @@
 pub mod reader;
 pub mod roles;
 
+use reeve_domain::access::database_login::Access;
 use reeve_domain::ids::LoginId;
-use reeve_domain::login::Access;
 use reeve_domain::{Stamp, TenantId};
 use reeve_proto::v1;
 

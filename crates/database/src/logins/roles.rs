@@ -1,7 +1,7 @@
 //! Creates, lists and drops the roles of personal logins.
 
 use reeve_domain::TenantId;
-use reeve_domain::login::Access;
+use reeve_domain::access::database_login::Access;
 
 use super::Wanted;
 use crate::error::Error;

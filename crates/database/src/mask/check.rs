@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::mask::rules::{Fake, Rule, TableRule};
+use reeve_domain::backup::mask::rules::{Fake, Rule, TableRule};
 use sqlx::PgConnection;
 
 use super::schema::{ForeignKey, Schema, Table, UniqueKey};

@@ -1,6 +1,6 @@
 //! Invents a plausible value from the keyed hash of the real one.
 
-use reeve_domain::mask::rules::Fake;
+use reeve_domain::backup::mask::rules::Fake;
 
 use super::keyed::Key;
 

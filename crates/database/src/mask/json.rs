@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::mask::rules::{Paths, Rule};
+use reeve_domain::backup::mask::rules::{Paths, Rule};
 
 use super::keyed::Key;
 use super::noise::Capacity;

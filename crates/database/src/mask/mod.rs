@@ -20,7 +20,7 @@ mod types;
 use std::fmt;
 
 use reeve_convert as convert;
-use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
+use reeve_domain::backup::mask::rules::{Fake, Rule, Rules, TableRule};
 use reeve_proto::v1;
 
 use self::keyed::Key;

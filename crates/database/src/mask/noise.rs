@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use reeve_domain::mask::rules::{Decimal, Noise};
+use reeve_domain::backup::mask::rules::{Decimal, Noise};
 
 use super::keyed::Key;
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use reeve_domain::mask::rules::Rule;
+use reeve_domain::backup::mask::rules::Rule;
 
 use super::TableMasker;
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Decides which rules fit which of PostgreSQL's types.
 
-use reeve_domain::mask::rules::{Fake, Rule};
+use reeve_domain::backup::mask::rules::{Fake, Rule};
 
 use super::fake::EMAIL_CHARS_MAX;
 use super::noise::Capacity;

@@ -2,7 +2,7 @@
 //!
 //! The message is stored in the registry and shown to operators, who may not be allowed to see a tenant's rows.
 
-use reeve_domain::redact::{Allowlist, WITHHELD};
+use reeve_domain::monitoring::redact::{Allowlist, WITHHELD};
 use reeve_schema::{Action, File, Statement};
 use sqlx::PgConnection;
 use sqlx::postgres::{PgDatabaseError, PgErrorPosition};

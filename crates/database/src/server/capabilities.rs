@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
+use reeve_domain::stream::cdc::readiness::FAILOVER_SLOTS_SINCE;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::error::Error;

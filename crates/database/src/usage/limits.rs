@@ -1,8 +1,8 @@
 //! Makes the primary's PostgreSQL match tenants' connection limits and quotas.
 
 use reeve_domain::TenantId;
-use reeve_domain::usage::Load;
-use reeve_domain::usage::limits::Quota;
+use reeve_domain::group::usage::Load;
+use reeve_domain::tenant::limits::Quota;
 use tracing::debug;
 
 use crate::agent_schema;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use reeve_domain::TenantId;
-use reeve_domain::usage::Load;
+use reeve_domain::group::usage::Load;
 use sqlx::Row;
 
 use super::{Sample, unsigned};

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::usage::Report;
-use reeve_domain::usage::limits::Quota;
+use reeve_domain::group::usage::Report;
+use reeve_domain::tenant::limits::Quota;
 
 use self::load::Database;
 

@@ -9,9 +9,9 @@ use reeve_database::usage::activity;
 use reeve_database::usage::load::Sampler;
 use reeve_database::usage::sizes::Sizes;
 use reeve_database::{Capability, logins, roles, statistics};
-use reeve_domain::health::DatabaseMeasurements;
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::login::Access;
+use reeve_domain::access::database_login::Access;
+use reeve_domain::monitoring::health::DatabaseMeasurements;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_proto::v1::ActivityQuestion;
 use sha2::{Digest, Sha256};
 

@@ -5,8 +5,8 @@ use reeve_database::logins::reader::{self, Readiness};
 use reeve_database::logins::{Wanted, roles};
 use reeve_database::roles::expiring;
 use reeve_domain::Stamp;
+use reeve_domain::access::database_login::Access;
 use reeve_domain::ids::LoginId;
-use reeve_domain::login::Access;
 
 use crate::fixture::{Postgres, Tenant, refusal, run};
 

@@ -12,7 +12,7 @@ use reeve_database::shared::{self, CLAIMED, FOREIGN};
 use reeve_database::tenant::Slot;
 use reeve_database::{Error, Server, admission, backup};
 use reeve_domain::TenantId;
-use reeve_domain::login::Access;
+use reeve_domain::access::database_login::Access;
 use zeroize::Zeroizing;
 
 use crate::fixture::{ADMIN, Account, CLUSTER, GROUP, Postgres, run, spec};

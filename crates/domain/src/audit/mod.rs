@@ -8,8 +8,10 @@
 
 mod canonical;
 mod chain;
+pub mod checkpoint;
 mod object_hash;
 mod record;
+pub mod store;
 mod summary;
 
 pub use canonical::decode;

@@ -4,17 +4,17 @@ use serde_bytes::ByteArray;
 
 use crate::backup;
 use crate::digest::{self, Hash};
-use crate::migration::rollout::{self, Rollout};
+use crate::machine::state::pieces::TenantRow;
+use crate::machine::state::{Change, State};
 use crate::relocation;
 use crate::schema;
-use crate::state::pieces::TenantRow;
-use crate::state::{Change, State};
+use crate::schema::migration::rollout::{self, Rollout};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// Of all that a change names, as this State has it.
 pub(crate) fn object(state: &State, change: &Change) -> Hash {
-    if change.resource == crate::keys::RESOURCE {
+    if change.resource == crate::cluster::keys::RESOURCE {
         return digest::of(&(&change.resource, &state.keys));
     }
     if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
@@ -22,31 +22,31 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }
-    let is_about_auditing =
-        [crate::audit_store::RESOURCE, crate::checkpoint::RESOURCE].contains(&change.resource.as_str());
+    let is_about_auditing = [crate::audit::store::RESOURCE, crate::audit::checkpoint::RESOURCE]
+        .contains(&change.resource.as_str());
     if is_about_auditing && !(state.audit_regions.is_empty() && state.audit_verification.is_empty()) {
         let stores = (&state.audit_store, &state.audit_regions, &state.audit_verification);
         return digest::of(&(&change.resource, stores, &state.checkpoints));
     }
-    if change.resource == crate::audit_store::RESOURCE {
+    if change.resource == crate::audit::store::RESOURCE {
         return digest::of(&(&change.resource, &state.audit_store));
     }
-    if change.resource.starts_with(crate::cdc::RESOURCE_PREFIX) {
-        return match state.cluster.version >= crate::version::RELEASE_0_3 {
+    if change.resource.starts_with(crate::stream::cdc::RESOURCE_PREFIX) {
+        return match state.cluster.version >= crate::cluster::version::RELEASE_0_3 {
             true => state.cdc.digest(&change.resource),
             false => digest::of(&(&change.resource, &state.cdc)),
         };
     }
-    if change.resource == crate::ca::RESOURCE {
+    if change.resource == crate::cluster::ca::RESOURCE {
         return digest::of(&(&change.resource, &state.cluster.root_ca_pem, &state.cluster.issuing_chain_pem));
     }
-    if change.resource == crate::checkpoint::RESOURCE {
+    if change.resource == crate::audit::checkpoint::RESOURCE {
         return digest::of(&(&change.resource, &state.checkpoints));
     }
-    if change.resource.starts_with(crate::encryption::RESOURCE_PREFIX) {
+    if change.resource.starts_with(crate::group::encryption::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, &state.encryption));
     }
-    if let Some(rest) = change.resource.strip_prefix(crate::webhook::RESOURCE_PREFIX) {
+    if let Some(rest) = change.resource.strip_prefix(crate::stream::webhook::RESOURCE_PREFIX) {
         let name = rest.strip_prefix("hook/").and_then(|name| Name::parse(name).ok());
         let hook = name.and_then(|name| state.webhooks.hooks.get(&name));
         return digest::of(&(&change.resource, hook, &state.allowed_hosts));
@@ -76,11 +76,11 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
-    if let Some(id) = change.resource.strip_prefix(crate::maintenance::RESOURCE_PREFIX) {
+    if let Some(id) = change.resource.strip_prefix(crate::tenant::maintenance::RESOURCE_PREFIX) {
         let id = crate::ids::MaintenanceId::parse(id).ok();
         return digest::of(&(&change.resource, id.and_then(|id| state.maintenance.get(&id))));
     }
-    if let Some(member) = change.resource.strip_prefix(crate::integrity::RESOURCE_PREFIX) {
+    if let Some(member) = change.resource.strip_prefix(crate::group::integrity::RESOURCE_PREFIX) {
         let damaged = Name::parse(member).ok().and_then(|name| state.damage.get(&name));
         return digest::of(&(&change.resource, damaged));
     }

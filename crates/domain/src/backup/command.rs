@@ -2,19 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    deleted, expire, export, give_up, policy, remove, restore, store, store_check, store_copy, take, verify,
-    wal_archive,
-};
-use crate::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
-use crate::erasure::erase;
+use super::deleted::give_up;
+use super::retention::{expire, remove};
+use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
+use crate::backup::mask::copy;
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 use crate::ids::Stamp;
-use crate::mask::copy;
-use crate::refusal::Refusal;
+use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::relocation::online::{plan, switch};
-use crate::relocation::{evacuation, move_back, relocate};
-use crate::state::{Change, State};
-use crate::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use crate::relocation::{evacuation, move_back, move_tenant};
+use crate::tenant::erasure::erase;
 
 /// A command about backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +22,8 @@ pub enum Command {
     AddStore(store::Add),
     RemoveStore(store::Remove),
     CheckStore(store::Add),
-    ReportStoreCheck(store_check::Report),
-    ReportStoreCopy(store_copy::Report),
+    ReportStoreCheck(store::check::Report),
+    ReportStoreCopy(store::copy::Report),
     UpdatePolicy(policy::Update),
     SetHold(policy::Hold),
     Create(take::Create),
@@ -42,7 +41,7 @@ pub enum Command {
     CancelEvacuation(evacuation::Cancel),
     GiveUp(give_up::GiveUp),
     Export(export::Start),
-    Move(relocate::Start),
+    Move(move_tenant::Start),
     MoveBack(move_back::Start),
     ReportWalArchive(wal_archive::Report),
     Remove(remove::Start),
@@ -52,7 +51,7 @@ pub enum Command {
     DraftMaskRules(export::StartDraft),
     SetCopyExpiry(copy::SetExpiry),
     ExpireCopy(copy::ExpireCopy),
-    PlanMove(relocate::Start),
+    PlanMove(move_tenant::Start),
     Switch(switch::Request),
     SetMoveHold(switch::SetHold),
 }
@@ -67,9 +66,9 @@ impl Command {
         let change = match self {
             Command::AddStore(order) => store::add(state, at, order),
             Command::RemoveStore(order) => store::remove(state, &order),
-            Command::CheckStore(order) => store_check::start(state, at, order),
-            Command::ReportStoreCheck(report) => store_check::report(state, at, report),
-            Command::ReportStoreCopy(report) => store_copy::report(state, at, report),
+            Command::CheckStore(order) => store::check::start(state, at, order),
+            Command::ReportStoreCheck(report) => store::check::report(state, at, report),
+            Command::ReportStoreCopy(report) => store::copy::report(state, at, report),
             Command::UpdatePolicy(order) => policy::update(state, &order),
             Command::SetHold(order) => policy::hold(state, at, &order),
             Command::Create(order) => take::create(state, at, actor, order),
@@ -94,7 +93,7 @@ impl Command {
             Command::CancelEvacuation(order) => evacuation::cancel(state, at, &order),
             Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
             Command::Export(order) => export::start(state, at, actor, order),
-            Command::Move(order) => relocate::start(state, at, actor, order),
+            Command::Move(order) => move_tenant::start(state, at, actor, order),
             Command::PlanMove(order) => plan::start(state, at, actor, order),
             Command::Switch(order) => switch::request(state, at, &order),
             Command::SetMoveHold(order) => switch::set_hold(state, at, &order),
@@ -110,7 +109,7 @@ impl Command {
 
     #[rustfmt::skip]
     pub fn describe(&self) -> Description<'_> {
-        use crate::policy::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
+        use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
         // What can destroy a tenant's data, now or by expiry, needs the right to delete it.
         match self {
             Command::AddStore(order) =>

@@ -4,13 +4,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::take;
+use crate::backup::mask::rules::Rules;
+use crate::backup::mask::{self, Masking};
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::mask::rules::Rules;
-use crate::mask::{self, Masking};
-use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{Executor, Goal, Kind, Operation, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 
 /// Starts an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

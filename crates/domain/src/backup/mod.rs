@@ -2,27 +2,18 @@
 //!
 //! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
 
-pub mod alerts;
 mod command;
 pub mod deleted;
-pub mod differences;
-mod early;
-pub mod expire;
 pub mod export;
-pub mod former;
-pub mod give_up;
+pub mod mask;
 pub mod policy;
-pub mod remove;
 pub mod restore;
 pub mod retention;
 pub mod schedule;
 pub mod store;
-pub mod store_check;
-pub mod store_copy;
 pub mod take;
 pub mod verify;
 pub mod wal_archive;
-pub mod window;
 
 use std::sync::Arc;
 
@@ -32,9 +23,9 @@ use serde::{Deserialize, Serialize};
 pub use store::Store;
 
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
-use crate::operation::{self, Operation, Status as OperationStatus};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::operation::{self, Operation, Status as OperationStatus};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::values::Name;
 
 /// How the resource of a store or a policy begins in audit records.
@@ -68,7 +59,7 @@ pub struct Catalog {
     pub cancelled: Option<Stamp>,
     pub deleted: Option<Box<deleted::DeletedTenant>>,
     /// The groups that it was on before, oldest first.
-    pub departures: Vec<window::Departure>,
+    pub departures: Vec<restore::window::Departure>,
     /// When a restore, an undo or an online move replaced its database, until the new one has been backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Stamp>,
@@ -80,7 +71,7 @@ pub struct Catalog {
     pub restore_failure: Option<Failure>,
     /// Where its database was before it was deleted, oldest first. An undeleted tenant inherits them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub former: Vec<window::Stay>,
+    pub former: Vec<restore::window::Stay>,
 }
 
 /// Names one backup in a store.
@@ -146,7 +137,7 @@ impl Status {
     fn after_failure(state: &State, operation: &Operation) -> Option<Status> {
         match operation.reason.as_str() {
             DAMAGED => Some(Status::Damaged),
-            NO_KEY if state.cluster.version >= crate::version::RELEASE_0_3 => Some(Status::NoKey),
+            NO_KEY if state.cluster.version >= crate::cluster::version::RELEASE_0_3 => Some(Status::NoKey),
             _ => None,
         }
     }
@@ -298,7 +289,7 @@ pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(
     let known = state.backups.remove(tenant);
     let mut catalog = known.map(Arc::unwrap_or_clone).unwrap_or_default();
     // Before the change, which may remove a store's last backup.
-    if state.cluster.version >= crate::version::RELEASE_0_3 {
+    if state.cluster.version >= crate::cluster::version::RELEASE_0_3 {
         for name in catalog.backups.iter().map(|backup| &backup.at.store) {
             if let Some(store) = state.backup_stores.get(name).filter(|store| !store.has_held_backups) {
                 let store = Store { has_held_backups: true, ..store.clone() };

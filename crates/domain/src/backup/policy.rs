@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, RESOURCE_PREFIX, deleted};
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{self, Cancel, Kind};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::{self, Cancel, Kind};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 
 /// Scheduled backups that a policy may keep of one tenant. This bounds the size of State.
 pub const KEPT_BY_POLICY_MAX: u64 = 1_000;

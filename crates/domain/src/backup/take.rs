@@ -2,14 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, former, store, store_copy};
+use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, store};
+use crate::backup::wal_archive::deleted_tenants;
+use crate::cluster::version;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
-use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{self, Executor, Goal, Operation, Priority, SchedulingOptions, StepResult, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{
+    self, Executor, Goal, Operation, Priority, SchedulingOptions, StepResult, Task,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
-use crate::version;
 
 /// Failed backups of one tenant that are remembered for cleaning up. A store that is down makes many, and holds nothing
 /// of them.
@@ -115,7 +118,7 @@ impl Workflow for Take {
         let Some(StepResult::BackupTaken(taken)) = result else {
             return Err(task::missing_result());
         };
-        if let Some(copy) = store_copy::copy_of(state, &self.backup.store).filter(|_| taken.in_copy) {
+        if let Some(copy) = store::copy::copy_of(state, &self.backup.store).filter(|_| taken.in_copy) {
             self.backup.store = copy.name.clone();
         }
         // A database host's clock must not decide which backup is the latest, or when one expires.
@@ -140,7 +143,7 @@ impl Workflow for Take {
             copied: false,
         };
         self.data_time = Some(backup.data_time);
-        let tenant = former::current_id(state, &self.backup.owner).clone();
+        let tenant = deleted_tenants::current_id(state, &self.backup.owner).clone();
         super::edit(state, &tenant, |catalog| {
             if backup.protects() {
                 catalog.backup_failure = None;
@@ -157,7 +160,7 @@ impl Workflow for Take {
             return;
         }
         let was_tried = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
-        let tenant = former::current_id(state, &self.backup.owner).clone();
+        let tenant = deleted_tenants::current_id(state, &self.backup.owner).clone();
         super::edit(state, &tenant, |catalog| {
             if was_tried && catalog.incomplete.len() < INCOMPLETE_MAX {
                 catalog.incomplete.push(self.backup.clone());

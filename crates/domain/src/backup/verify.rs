@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRef, Failure, former, take};
+use super::{BackupRef, Failure, take};
+use crate::backup::wal_archive::deleted_tenants;
+use crate::cluster::version;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
-use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, Status, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
-use crate::version;
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{Executor, Goal, Kind, Operation, Status, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 
 /// Starts a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +146,7 @@ pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation
         || super::Status::after_failure(state, operation) == Some(super::Status::NoKey);
     let load_failed =
         failure.is_some() && !is_outage && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
-    let tenant = former::current_id(state, tenant).clone();
+    let tenant = deleted_tenants::current_id(state, tenant).clone();
     super::edit(state, &tenant, |catalog| {
         if let Some(known) = catalog.backups.iter_mut().find(|known| operation.backups().contains(&known.at))
         {

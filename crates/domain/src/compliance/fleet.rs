@@ -1,11 +1,11 @@
 //! The checks that hold for all tenants at once.
 
 use super::{AGE_MAX_MS, Check, Observation, Outcome, age, limit_of, passed_if};
-use crate::audit_store::{regional, verification};
-use crate::checkpoint::{self, Lock};
+use crate::audit::checkpoint::{self, Lock};
+use crate::audit::store::{regional, verification};
+use crate::cluster::keys::{self, Kind};
 use crate::ids::Stamp;
-use crate::keys::{self, Kind};
-use crate::state::State;
+use crate::machine::state::State;
 
 /// Checks the keys and the audit log. `founded` is the time of the cluster's first audit record.
 pub fn fleet(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Check> {

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::audit_store::UsedStore;
-use crate::audit_store::regional::{self, region_of};
-use crate::backup::{Store, former, store_copy, wal_archive, window};
-use crate::cdc;
-use crate::group::features::{self, Feature};
+use crate::audit::store::UsedStore;
+use crate::audit::store::regional::{self, region_of};
+use crate::backup::restore::window;
+use crate::backup::wal_archive::{self, deleted_tenants};
+use crate::backup::{Store, store};
+use crate::group::external::features::{self, Feature};
 use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
-use crate::lineage::Family;
-use crate::state::State;
+use crate::machine::state::State;
+use crate::stream::cdc;
 use crate::tenant::Tenant;
+use crate::tenant::lineage::Family;
 use crate::values::Name;
 
 const ARCHIVE: &str = "WAL archive";
@@ -88,7 +90,7 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
             region: store.map(|store| store.region.clone()),
             detail: store.map_or(detail.clone(), |store| format!("{detail} in {}", store.url)),
         });
-        all.extend(store_copy::copy_of(state, name).map(|copy| Location {
+        all.extend(store::copy::copy_of(state, name).map(|copy| Location {
             kind,
             name: copy.name.to_string(),
             region: Some(copy.region.clone()),
@@ -129,7 +131,7 @@ fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
 
 /// The groups that a tenant is or was on.
 fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name> + use<'a> {
-    let earlier = former::stays(state, id).iter().map(|stay| &stay.group);
+    let earlier = deleted_tenants::stays(state, id).iter().map(|stay| &stay.group);
     let stays = state.tenants.get(id).into_iter().flat_map(|tenant| window::stays(state, tenant));
     stays.map(|(group, ..)| group).chain(earlier)
 }
@@ -146,7 +148,7 @@ pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<
     let names: BTreeSet<&Name> = stored(state, &tenant.id).into_iter().map(|(_, name, _)| name).collect();
     names
         .into_iter()
-        .flat_map(|name| [state.backup_stores.get(name), store_copy::copy_of(state, name)])
+        .flat_map(|name| [state.backup_stores.get(name), store::copy::copy_of(state, name)])
         .flatten()
 }
 

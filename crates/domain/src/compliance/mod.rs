@@ -2,7 +2,7 @@
 //!
 //! A check passes only on evidence. Where the evidence is missing or old, it is "not checked".
 
-pub mod access;
+pub mod data_access;
 mod fleet;
 mod locations;
 mod tenant;

@@ -1,23 +1,25 @@
 //! The checks of one tenant.
 
-use super::access::{self, Access, AccessLog};
+use super::data_access::{Access, AccessLog};
 use super::{AGE_MAX_MS, Check, Location, Observation, Outcome, age, limit_of, locations, passed_if, span};
-use crate::access::Principal;
-use crate::alert::{self, Kind};
+use crate::access::principal::Principal;
+use crate::audit::store::reports;
 use crate::backup::verify::Load;
 use crate::backup::{self, schedule};
-use crate::group::features::{self, Feature};
-use crate::group::{Group, Member};
-use crate::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
+use crate::compliance::data_access;
+use crate::group::external::features::{self, Feature};
+use crate::group::liveness::AgentLiveness;
+use crate::group::{Group, Member, encryption};
 use crate::ids::Stamp;
-use crate::isolation::{Finding, Rule, not_checked};
-use crate::lineage::Family;
-use crate::migration::versions;
-use crate::plan::AgentLiveness;
-use crate::state::State;
-use crate::stored_text;
+use crate::machine::state::State;
+use crate::machine::stored_text;
+use crate::monitoring::alert::{self, Kind};
+use crate::monitoring::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
+use crate::schema::migration::versions;
+use crate::stream::cdc;
 use crate::tenant::Tenant;
-use crate::{audit_store, cdc, encryption};
+use crate::tenant::isolation::{Finding, Rule, not_checked};
+use crate::tenant::lineage::Family;
 
 /// What is known of a tenant besides State.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +62,7 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
         Check::of("database_audit", database_audit(state, tenant, seen)),
         Check::of("access", [access_record(seen.access, &accesses)]),
     ];
-    TenantReport { checks, locations, accesses, authorized: access::authorized(state, &tenant.id, now) }
+    TenantReport { checks, locations, accesses, authorized: data_access::authorized(state, &tenant.id, now) }
 }
 
 /// What a condition of the tenant's health says, if it is good. `otherwise` is the outcome of a bad one.
@@ -254,7 +256,7 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
     let one = |member: &Member| {
         let name = &member.name;
         let mut alerts = kinds.iter().filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
-        if !member.facts.steps.contains(audit_store::alerts::CAPABILITY) {
+        if !member.facts.steps.contains(reports::CAPABILITY) {
             (Outcome::Failed, format!("the agent of {name} is too old to record anything"))
         } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
             (Outcome::Failed, format!("{name} has the alert {}", open.kind.name()))

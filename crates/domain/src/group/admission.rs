@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::Group;
 use crate::digest;
 use crate::ids::{OperationId, TenantId};
-use crate::operation::{DesiredChange, Goal, Kind, Operation, StepState, Task};
-use crate::state::State;
+use crate::machine::operation::{DesiredChange, Goal, Kind, Operation, StepState, Task};
+use crate::machine::state::State;
 use crate::tenant::{AccessMode, Status, Tenant};
 use crate::values::{Cidr, Name};
 

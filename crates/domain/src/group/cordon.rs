@@ -1,7 +1,7 @@
 //! Keeps new tenants off a group. Those that it has are served as before.
 
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::values::Name;
 
 /// Cordons a group, or lifts the cordon.

@@ -3,19 +3,18 @@
 pub mod admission;
 pub mod config;
 pub mod cordon;
+pub mod encryption;
 pub mod external;
-pub mod failover;
-pub mod features;
-pub mod handover;
+pub mod integrity;
+pub mod liveness;
 pub mod offline;
 pub mod opening;
 mod placement;
 pub mod policy;
-pub mod protected;
+pub mod replication;
 pub mod silence;
-pub mod software;
 pub mod updates;
-pub mod window;
+pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +22,14 @@ use std::sync::Arc;
 pub use placement::{PlacementObstacle, check_fits, obstacles, place};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::version;
+use crate::group::replication::commands;
 use crate::ids::{Epoch, Revision, Stamp};
-use crate::refusal::Refusal;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::schema::Support;
-use crate::state::{Change, State};
 use crate::tenant::Class;
 use crate::values::Name;
-use crate::{encryption, replication, version};
 
 /// A jurisdiction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ pub struct Facts {
     pub icu_locales: bool,
     /// `None` before cluster version 10, and until the agent has read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub software: Option<software::Software>,
+    pub software: Option<updates::software::Software>,
     /// `None` before cluster version 10, and for an agent that does not check its devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<encryption::Report>,
@@ -250,8 +250,8 @@ pub fn enrol(
             Ok(())
         }
         Some(known) => {
-            failover::check_standby(state, known, agent, region)?;
-            replication::commands::add_member(state, group, member, region)?;
+            replication::failover::check_standby(state, known, agent, region)?;
+            commands::add_member(state, group, member, region)?;
             encryption::joined(state, agent, true);
             Ok(())
         }

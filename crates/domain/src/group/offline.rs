@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access;
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::access::principal;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::values::Name;
 
 /// The longest limit.
@@ -76,7 +76,7 @@ pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
 pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> {
     let is_at = |group: &Name, site: &Site| {
         let mut members = state.groups.get(group).into_iter().flat_map(|g| &g.members);
-        members.any(|member| access::agent_principal(state, &member.name) == principal)
+        members.any(|member| principal::agent_principal(state, &member.name) == principal)
             || site.services.iter().any(|name| service_principal(state, name) == principal)
     };
     let sites = state.offline_sites.iter().filter(|(group, site)| is_at(group, site));

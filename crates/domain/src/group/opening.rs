@@ -8,11 +8,11 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
+use crate::cluster::version;
 use crate::ids::{Revision, Stamp, TenantId};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::values::Name;
-use crate::version;
 
 /// Announced by an agent that confirms. Any other primary is named at once.
 pub const CAPABILITY: &str = "confirm_admission";

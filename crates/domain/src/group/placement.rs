@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-use super::features::{self, Feature};
+use super::external::features;
+use super::external::features::Feature;
 use super::{Facts, Group, MemberStatus};
-use crate::encryption;
-use crate::refusal::Refusal;
+use crate::group::encryption;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::relocation::whole_server;
 use crate::schema;
-use crate::state::State;
 use crate::tenant::{Class, Create, Tenant};
 use crate::values::Name;
 
@@ -21,7 +22,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
         && target as usize > newest
     {
-        let newest = crate::migration::names::label(state, channel, newest as u32);
+        let newest = crate::schema::migration::version_names::label(state, channel, newest as u32);
         let why = format!(
             "channel {channel} has no version {target}, its newest is {newest}; `reeve schema show {channel}` lists them"
         );
@@ -49,7 +50,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     let mut needs = Vec::new();
     needs.extend((!order.allowlist.is_empty()).then_some(("allowlist_cidrs", Feature::Allowlists)));
     needs.extend(channel_needs(state, channel).map(|feature| ("schema.channel", feature)));
-    if crate::cdc::is_channel_streamed(state, channel) {
+    if crate::stream::cdc::is_channel_streamed(state, channel) {
         needs.push(("schema.channel", Feature::ChangeStreams));
     }
     let unserved = |group: &Group| {
@@ -126,17 +127,17 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(why) = encryption::obstacle(state, group, encryption::is_required_by(state, tenant)) {
         return Err(why);
     }
-    if let Some(why) = crate::cdc::status::obstacle(state, tenant, group) {
+    if let Some(why) = crate::stream::cdc::status::obstacle(state, tenant, group) {
         return Err(why);
     }
-    let quota = crate::usage::limits::quota_of(state, &tenant.id);
+    let quota = crate::tenant::limits::quota_of(state, &tenant.id);
     let mut needs = channel_needs(state, &tenant.schema.channel)
         .chain((!tenant.allowlist.is_empty()).then_some(Feature::Allowlists))
         .chain(quota.filter(|quota| quota.blocks_growth).map(|_| Feature::BlockingQuotas));
     if let Some(why) = needs.find_map(|feature| features::obstacle(state, name, feature)) {
         return Err(why);
     }
-    if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| quota.is_some()) {
+    if let Some(why) = crate::tenant::limits::old_agent(group).filter(|_| quota.is_some()) {
         return Err(why);
     }
     let has_settings = state.database_settings.contains_key(&tenant.id)
@@ -233,7 +234,7 @@ pub enum PlacementObstacle {
     NotReady(MemberStatus),
     /// It holds what it may hold.
     Full(u32),
-    Short(crate::usage::shortage::Shortage),
+    Short(crate::group::usage::shortage::Shortage),
     /// A tenant has it for itself.
     Dedicated,
     /// Somebody is there, and the tenant wants to be alone.

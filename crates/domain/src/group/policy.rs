@@ -7,10 +7,11 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
-use super::features::{self, Feature};
-use super::window::Window;
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use super::external::features;
+use super::external::features::Feature;
+use super::updates::window::Window;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::values::Name;
 
 /// The priority of a member that is never promoted.

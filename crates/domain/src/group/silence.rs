@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::MemberStatus;
+use crate::group::liveness::{AGENT_SILENT_MS, AgentLiveness};
 use crate::ids::Stamp;
-use crate::plan::{AGENT_SILENT_MS, AgentLiveness};
-use crate::state::{Change, State};
+use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 

@@ -9,16 +9,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::online::Options;
+use super::trial;
 use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
-use super::{relocate, trial};
 use crate::backup::restore::{self, Source};
 use crate::backup::{self, RESOURCE_PREFIX};
 use crate::group::MemberStatus;
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{self, Operation, SchedulingOptions, Status, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::{self, Operation, SchedulingOptions, Status, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::move_tenant;
 use crate::tenant::Tenant;
 use crate::values::{Name, Slug};
 
@@ -525,7 +526,7 @@ impl Evacuation {
                 trial::start(state, at, &self.actor, order)
             }
             Plan::Drain { .. } | Plan::Upgrade(_) => {
-                let order = relocate::Start {
+                let order = move_tenant::Start {
                     tenant: entry.tenant.clone(),
                     operation,
                     to: match &self.plan {
@@ -537,7 +538,7 @@ impl Evacuation {
                     options: self.options,
                     measured_bytes: entry.measured_bytes,
                 };
-                relocate::start(state, at, &self.actor, order)
+                move_tenant::start(state, at, &self.actor, order)
             }
             Plan::Recover(recovery) => {
                 let source = match (&self.server, entry.method, recovery.micros) {

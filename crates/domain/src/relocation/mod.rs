@@ -4,9 +4,9 @@
 
 pub mod evacuation;
 pub mod move_back;
+pub mod move_tenant;
 pub mod online;
 pub mod rebalance;
-pub mod relocate;
 pub mod trial;
 pub mod upgrade;
 pub mod whole_server;

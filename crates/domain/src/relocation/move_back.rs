@@ -6,13 +6,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, differences, policy, take, window};
+use crate::backup::restore::{differences, window};
+use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, policy, take};
 use crate::group;
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{
+    Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 

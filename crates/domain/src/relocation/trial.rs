@@ -4,14 +4,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::relocate;
+use crate::backup::restore::differences;
 use crate::backup::take::{self, Take};
-use crate::backup::{self, BackupRef, differences};
+use crate::backup::{self, BackupRef};
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, StepResult, Task};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{Executor, Goal, Kind, Operation, StepResult, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::move_tenant;
 use crate::values::Name;
 
 /// A trial load in progress.
@@ -63,7 +64,8 @@ impl Workflow for TrialLoad {
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;
-        relocate::check_target(state, tenant, state.group(&self.to)?).map_err(|why| Refusal::field("to", why))
+        move_tenant::check_target(state, tenant, state.group(&self.to)?)
+            .map_err(|why| Refusal::field("to", why))
     }
 
     fn step_done(

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::evacuation::{Entry, Method, Progress};
 use crate::backup::store;
-use crate::group::features::{self, Feature};
-use crate::group::software::{self, COLLATION_LIBRARIES, Software};
+use crate::group::external::features::{self, Feature};
+use crate::group::updates::software::{self, COLLATION_LIBRARIES, Software};
 use crate::group::{Group, Member};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::values::Name;
 
 /// The tenants of a wave, unless the request sets another number.

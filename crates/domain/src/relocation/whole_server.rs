@@ -10,15 +10,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evacuation::{self, Entry, Evacuation, Method, Progress, Recovery};
-use crate::backup::restore::Source;
+use crate::backup::restore::{Source, window};
 use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
-use crate::backup::window;
 use crate::group;
-use crate::group::features::{self, Feature};
+use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{self, Goal};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::operation::{self, Goal};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
@@ -139,7 +138,7 @@ fn has_other_databases(state: &State, group: &Name) -> bool {
     let mut moving = state.open_operations();
     let mut recoveries = state.evacuations.values().filter(|e| e.ended.is_none());
     kept.any(|kept| kept.group == *group)
-        || moving.any(|o| super::relocate::involves(state, &o.tenant, group))
+        || moving.any(|o| super::move_tenant::involves(state, &o.tenant, group))
         || recoveries.any(|evacuation| evacuation.target() == Some(group))
 }
 

@@ -5,8 +5,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Channel, Migration, Push, check_agent};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 
 /// The layout of a channel that began as one dump.
 pub(crate) const DUMP_LAYOUT: &str = "pg_dump";

@@ -9,8 +9,8 @@ use serde_bytes::ByteBuf;
 
 use crate::digest::{self, Hash};
 use crate::ids::Stamp;
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 
 /// The largest chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;

@@ -2,9 +2,9 @@
 
 use super::{RESOURCE_PREFIX, chunk};
 use crate::ids::Stamp;
-use crate::migration::{rollout, versions};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::migration::{rollout, versions};
 use crate::values::Name;
 
 pub(crate) fn delete(state: &mut State, at: Stamp, name: &Name) -> Result<Change, Refusal> {

@@ -4,12 +4,13 @@
 
 mod amend;
 mod chunk;
+pub mod code_migrations;
 pub(crate) mod delete;
-mod earlier;
+mod earlier_versions;
+pub mod migration;
 pub mod options;
 mod push;
 pub mod settings;
-pub mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +25,8 @@ pub use push::{CHANNELS_MAX, LIST_BYTES_MAX, Push, Pushed, missing_chunks, push}
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Revision, Stamp};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
@@ -71,7 +72,7 @@ pub struct Channel {
     pub new_tenant_limit: Option<u32>,
     /// Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub earlier_files: Vec<earlier::EarlierFiles>,
+    pub earlier_files: Vec<earlier_versions::EarlierFiles>,
 }
 
 /// A version, a repeatable migration or a seed.

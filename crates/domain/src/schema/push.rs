@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
 use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
-use crate::group::features;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::group::external::features;
 use crate::ids::Stamp;
-use crate::migration::migrate::Migrate;
-use crate::migration::{rollout, versions};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::migration::migrate::Migrate;
+use crate::schema::migration::{rollout, versions};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
-use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// The most pushed channels.
 pub const CHANNELS_MAX: usize = 256;
@@ -212,7 +212,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
     }
     if state.cluster.version >= RELEASE_0_3 {
-        super::earlier::update(state, &order.channel, before, &mut after, pushed.kept);
+        super::earlier_versions::update(state, &order.channel, before, &mut after, pushed.kept);
     }
     amend::finish(&mut after, kept)?;
     check_size(&after)?;
@@ -229,7 +229,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
 }
 
 fn check(state: &State, order: &Push) -> Result<(), Refusal> {
-    super::templates::refuse_exec(state, &order.channel)?;
+    super::code_migrations::refuse_exec(state, &order.channel)?;
     if order.versions.is_empty() && order.repeatables.is_empty() && order.baseline.is_none() {
         return Err(Refusal::field("versions", "is empty; push at least one migration"));
     }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::options::{self, Options};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 use crate::tenant::{Tenant, database_settings};
 use crate::values::Name;
 

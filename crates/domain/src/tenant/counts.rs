@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::ids::{Stamp, TenantId};
-use crate::state::State;
+use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 

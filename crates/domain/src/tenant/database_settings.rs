@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::group::Group;
-use crate::group::protected::VALUE_BYTES_MAX;
+use crate::group::config::protected::VALUE_BYTES_MAX;
 
 /// Values by name in lower case, as `SHOW` prints them.
 pub type DatabaseSettings = BTreeMap<String, String>;

@@ -1,8 +1,18 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
 
+pub mod allowlist;
 pub mod counts;
+pub mod credential;
+pub mod data_copies;
 pub mod database_settings;
+pub mod erasure;
+pub mod isolation;
+pub mod limits;
+pub mod lineage;
 pub mod locale;
+pub mod maintenance;
+pub mod readiness;
+pub mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,18 +20,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::backup;
-use crate::credential::{Credential, Slot};
+use crate::cluster::registry_restore::RestoreConflict;
 use crate::digest::CachedDigest;
 use crate::group;
-use crate::health::Unready;
 use crate::ids::{OperationId, PlacementNumber, Revision, Stamp, TenantId};
-use crate::isolation;
-use crate::operation::{self, Kind, NewOperation, SchedulingOptions};
-use crate::refusal::Refusal;
+use crate::machine::operation::{self, Kind, NewOperation, SchedulingOptions};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::relocation::online::neighbours;
-use crate::restore::RestoreConflict;
 use crate::secret::Sealed;
-use crate::state::{Change, State};
+use crate::tenant::credential::{Credential, Slot};
+use crate::tenant::readiness::Unready;
 use crate::values::{Cidr, Claim, Name, Slug};
 pub use crate::values::{LABELS_MAX, Setting};
 
@@ -259,7 +268,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
         priority: order.turn.priority,
     };
     reserve(state, at, order, None)?;
-    crate::cdc::follow_channel(state, &opening.tenant);
+    crate::stream::cdc::follow_channel(state, &opening.tenant);
     operation::open(state, at, actor, opening)
 }
 
@@ -531,7 +540,7 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     let is_free = operation::is_free(state, tenant, order.turn)?;
     tenant.check_confirmed(&order.confirm)?;
     if !order.skip_backup && backup::store::for_tenant(state, tenant).is_some() {
-        crate::integrity::guard::check_source(state, tenant)?;
+        crate::group::integrity::guard::check_source(state, tenant)?;
         return backup::deleted::delete_with_backup(state, at, actor, order);
     }
     if is_free {

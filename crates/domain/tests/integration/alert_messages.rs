@@ -1,7 +1,7 @@
 //! An alert names its tenant and its group, and says what is wrong in one sentence.
 
-use reeve_domain::alert::{Alert, Kind, Names, id};
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::monitoring::alert::{Alert, Kind, Names, id};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::{Revision, Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};

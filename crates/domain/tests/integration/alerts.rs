@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::alert::{
+use reeve_domain::audit::decode;
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::ids::AlertId;
+use reeve_domain::machine::operation::{Outcome, Status as End};
+use reeve_domain::monitoring::alert::{
     Acknowledge, Alert, Kind, MarkDelivered, OPEN_MAX, RESOLVED_MAX, RaisedAlert, ReportAlerts, TestAlert,
     id, undelivered,
 };
-use reeve_domain::audit::decode;
-use reeve_domain::health::{AgeLimits, Cause, DatabaseMeasurements, ReadinessChange, ReportReadiness};
-use reeve_domain::ids::AlertId;
-use reeve_domain::isolation::{ObservedFinding, Rule, Severity};
-use reeve_domain::operation::{Outcome, Status as End};
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::alerts::{AlertEvaluation, AlertHistory, AlertInputs, delta, evaluate};
+use reeve_domain::monitoring::alert_rules::{AlertEvaluation, AlertHistory, AlertInputs, delta, evaluate};
+use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements};
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule, Severity};
+use reeve_domain::tenant::readiness::{Cause, ReadinessChange, ReportReadiness};
 use reeve_domain::{Actor, Command, Epoch, Refusal, Revision, Stamp, TenantId};
 
 use crate::fixture::{ADMIN, TestCluster, name};

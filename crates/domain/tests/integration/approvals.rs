@@ -1,13 +1,13 @@
 //! Stored policies, and the life of an approval.
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::access_policy::approval::{self, Decide, Request, Status};
-use reeve_domain::access_policy::last_resort::{RECOVERY_MS, is_last_resort};
-use reeve_domain::access_policy::{Order, POLICIES_MAX, RefusedCall, Resource, TOTAL_BYTES_MAX};
-use reeve_domain::identity::{self, token};
+use reeve_domain::access::identity::{self, token};
+use reeve_domain::access::policy::approval::{self, Decide, Request, Status};
+use reeve_domain::access::policy::last_resort::{RECOVERY_MS, is_last_resort};
+use reeve_domain::access::policy::{Order, POLICIES_MAX, RefusedCall, Resource, TOTAL_BYTES_MAX};
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::{Action, Role};
 use reeve_domain::ids::ApprovalId;
-use reeve_domain::operation::Outcome;
-use reeve_domain::policy::{Action, Role};
+use reeve_domain::machine::operation::Outcome;
 use reeve_domain::{Actor, Command, Refusal, Stamp, TenantId};
 
 use crate::fixture::{ADMIN, TestCluster, name};

@@ -9,7 +9,7 @@ fn records() -> (TestCluster, Vec<Record>) {
     world.create(1, "cho-ray", "vn", Some("cho-ray.ehr.vn"));
     let operation = world.operation(1);
     for _ in 0..6 {
-        world.report(&operation, reeve_domain::operation::Outcome::Done);
+        world.report(&operation, reeve_domain::machine::operation::Outcome::Done);
     }
     let shard = "t_000000000001";
     let records = world

@@ -1,12 +1,13 @@
 //! The regions' own audit stores, and the scheduled verification of all stores.
 
-use reeve_domain::alert::Kind;
-use reeve_domain::audit_store::verification::{self, Attempt, Problems};
-use reeve_domain::audit_store::{Order, Settings, UsedStore, regional};
+use reeve_domain::audit::checkpoint::{self, Lock};
+use reeve_domain::audit::store::verification::{self, Attempt, Problems};
+use reeve_domain::audit::store::{Order, Settings, UsedStore, regional};
 use reeve_domain::backup::{self, store};
-use reeve_domain::checkpoint::{self, Lock};
+use reeve_domain::cluster::version;
 use reeve_domain::compliance::{self, Outcome};
-use reeve_domain::{Command, Refusal, Stamp, version};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::{Command, Refusal, Stamp};
 
 use crate::backups::fixture::{DAY, HOUR, add_store, assert_refused, cluster, folder_store};
 use crate::compliance::{assert_line, expect};

@@ -1,12 +1,12 @@
 //! The choice of the audit store, members' heads, the alerts about auditing, and the pages of a search.
 
-use reeve_domain::audit_store::alerts::{self, Report, Reports};
-use reeve_domain::audit_store::layout::PartName;
-use reeve_domain::audit_store::search::{Event, Filter, Hits, start_of};
-use reeve_domain::audit_store::tenants::{self, Origin};
-use reeve_domain::audit_store::{MemberHead, Order, Position, UsedStore, choose};
+use reeve_domain::audit::store::layout::PartName;
+use reeve_domain::audit::store::reports::{self, Report, Reports};
+use reeve_domain::audit::store::search::{Event, Filter, Hits, start_of};
+use reeve_domain::audit::store::tenants::{self, Origin};
+use reeve_domain::audit::store::{MemberHead, Order, Position, UsedStore, choose};
 use reeve_domain::group::ReportMember;
-use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::{Command, Revision, Stamp, audit};
 
 use crate::backups::fixture::{add_store, cluster, tenant};
@@ -107,13 +107,19 @@ fn each_fault_has_its_alert_and_its_caveat() {
     let mut world = cluster();
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
-    facts.steps.insert(alerts::CAPABILITY.to_owned());
+    facts.steps.insert(reports::CAPABILITY.to_owned());
     world.say(Command::ReportMember(ReportMember { agent, facts }));
     world.now += 100_000;
     let now = Stamp(world.now);
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
         let mut found = AlertEvaluation::default();
-        alerts::evaluate(&mut found, &world.state, reports, &world.liveness_of(agents), now);
+        alert_rules::audit_records::evaluate(
+            &mut found,
+            &world.state,
+            reports,
+            &world.liveness_of(agents),
+            now,
+        );
         found.wrong.values().map(|alert| alert.kind.name()).collect::<Vec<_>>().join(" ")
     };
     let with = |change: &dyn Fn(&mut Report)| {
@@ -139,7 +145,7 @@ fn each_fault_has_its_alert_and_its_caveat() {
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
     let caveats =
-        |reports: &Reports, ids: &[_]| alerts::not_searched(&world.state, reports, ids, now).join("\n");
+        |reports: &Reports, ids: &[_]| reports::not_searched(&world.state, reports, ids, now).join("\n");
     assert_eq!(caveats(&with(&|_| ()), &[tenant(1)]), "");
     assert!(caveats(&with(&|_| ()), &[]).contains("of eu-1, whose agent is too old"));
     assert!(caveats(&with(&|r| r.has_backlog = true), &[tenant(1)]).contains("of vn-1, which has more"));

@@ -1,8 +1,8 @@
 //! Renewal of the issuing CA, and the stages of a rotation.
 
-use reeve_domain::access::Validity;
-use reeve_domain::ca::{self, Gate, Hierarchy, Order, Renew};
-use reeve_domain::policy::Role;
+use reeve_domain::access::principal::Validity;
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::ca::{self, Gate, Hierarchy, Order, Renew};
 use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 
 use crate::backups::fixture::assert_refused;

@@ -1,19 +1,22 @@
 //! Change streams: when they may be created and may run, and what follows from their tenants' lives.
 
-use reeve_domain::alert::Kind;
 use reeve_domain::backup;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::cdc::command::{self, Action, Manage};
-use reeve_domain::cdc::report::{self, News, Observations, Observed, Report, Update};
-use reeve_domain::cdc::status::{self, Phase};
-use reeve_domain::cdc::{self, Order, Position, Sink, Source, Spec, Stream};
-use reeve_domain::group::ReportMember;
+use reeve_domain::cluster::registry_restore;
+use reeve_domain::group::{ReportMember, usage};
 use reeve_domain::ids::StreamId;
-use reeve_domain::operation::Status as End;
-use reeve_domain::plan::alerts::AlertEvaluation;
-use reeve_domain::relocation::relocate;
+use reeve_domain::machine::operation::Status as End;
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
+use reeve_domain::relocation::move_tenant;
+use reeve_domain::stream::cdc::command::{self, Action, Manage};
+use reeve_domain::stream::cdc::report::{self, News, Observations, Observed, Report, Update};
+use reeve_domain::stream::cdc::status::{self, Phase};
+use reeve_domain::stream::cdc::{self, Order, Position, Sink, Source, Spec, Stream};
+use reeve_domain::stream::webhook;
+use reeve_domain::tenant::{self, limits};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, Epoch, OperationId, Refusal, Stamp, restore, tenant, usage, webhook};
+use reeve_domain::{Command, Epoch, OperationId, Refusal, Stamp};
 
 use crate::backups::fixture::{announce, assert_refused, cluster, identity, tenant};
 use crate::fixture::{ADMIN, TestCluster, name, sealed};
@@ -71,7 +74,7 @@ pub fn allow_loopback(is_allowed: bool) -> Command {
 }
 
 fn set_regions(number: u64, regions: &[&str]) -> Command {
-    Command::Usage(usage::Order::SetLimits(Box::new(usage::limits::Set {
+    Command::Usage(usage::Order::SetLimits(Box::new(limits::Set {
         update: tenant::Update {
             tenant: tenant(number),
             etag: String::new(),
@@ -385,7 +388,7 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
 
     done(&mut world, manage(&id(1), None, Action::Pause));
     let mut evaluation = AlertEvaluation::default();
-    status::alerts(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
+    alert_rules::streams::evaluate(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
     assert!(evaluation.wrong.is_empty(), "a pause ends the alert of a stopped stream");
     assert!(world.say(manage(&id(1), None, Action::Pause)).record.is_none());
     assert_refused(world.say(manage(&third, Some(3), Action::Resume)).outcome, "resume that");
@@ -423,7 +426,7 @@ fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
     ] {
         assert_eq!(shown(&world, 1, report.clone(), now).0, phase, "{report:?}");
         let mut evaluation = AlertEvaluation::default();
-        status::alerts(&mut evaluation, &world.state, &[(id(1), report)].into(), Stamp(now));
+        alert_rules::streams::evaluate(&mut evaluation, &world.state, &[(id(1), report)].into(), Stamp(now));
         let raised: Vec<Kind> = evaluation.wrong.values().map(|alert| alert.kind).collect();
         assert_eq!(raised, Vec::from_iter(alert), "{phase:?}");
     }
@@ -448,7 +451,7 @@ fn a_restore_and_a_move_begin_a_generation_and_a_deletion_ends_the_stream() {
     world.up("vn-9", true);
     announce(&mut world, "vn-9");
     let start_move = |operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),
@@ -514,7 +517,7 @@ fn a_channels_stream_has_later_tenants_but_no_copies() {
 fn a_restored_registry_pauses_streams_and_skips_generations() {
     let mut world = world();
     done(&mut world, create(own(1)));
-    let order = restore::Restore {
+    let order = registry_restore::Restore {
         cluster_id: "c-2".into(),
         api_address: "127.0.0.1:8400".into(),
         peer_address: "127.0.0.1:8401".into(),
@@ -525,9 +528,9 @@ fn a_restored_registry_pauses_streams_and_skips_generations() {
         audit_keys: Default::default(),
         seed: [9; 16],
     };
-    restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
+    registry_restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
     assert_held(&world, 1, Phase::Paused, "reeve cdc resume", true);
-    assert!(streams_of(&world, 1)[0].generation > restore::REVISION_BUMP_MIN);
+    assert!(streams_of(&world, 1)[0].generation > registry_restore::REVISION_BUMP_MIN);
 }
 
 #[test]

@@ -1,16 +1,17 @@
 //! Edits of change streams, their last events, and streams that wait.
 
-use reeve_domain::alert::Kind;
-use reeve_domain::cdc::command::Action;
-use reeve_domain::cdc::edit::{self, Edit, Edits};
-use reeve_domain::cdc::report::{self, News, Observations, Observed};
-use reeve_domain::cdc::status::{self, Phase};
-use reeve_domain::cdc::{self, Order, Spec, ended};
+use reeve_domain::cluster::keys::{envelopes, rewrap};
+use reeve_domain::cluster::version;
 use reeve_domain::ids::StreamId;
-use reeve_domain::keys::{envelopes, rewrap};
-use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::secret::{Parts, Sealed};
-use reeve_domain::{Command, Stamp, version};
+use reeve_domain::stream::cdc::command::Action;
+use reeve_domain::stream::cdc::edit::{self, Edit, Edits};
+use reeve_domain::stream::cdc::report::{self, News, Observations, Observed};
+use reeve_domain::stream::cdc::status::{self, Phase};
+use reeve_domain::stream::cdc::{self, Order, Spec, ended};
+use reeve_domain::{Command, Stamp};
 
 use crate::backups::erase;
 use crate::backups::fixture::{assert_refused, tenant};
@@ -342,7 +343,7 @@ fn a_stream_that_waits_has_a_lag_and_an_alert() {
         assert_eq!(status.with_lag().is_some(), !waits.is_empty());
         assert!(!status.is_partial());
         let mut found = AlertEvaluation::default();
-        status::alerts(&mut found, &world.state, &observations, Stamp(0));
+        alert_rules::streams::evaluate(&mut found, &world.state, &observations, Stamp(0));
         let raised = found.wrong.values().map(|alert| (alert.kind, alert.detail.contains("is waiting")));
         let is_down = !waits.is_empty() || phase == Phase::Failing;
         let expected = is_down.then_some((Kind::StreamDown, !waits.is_empty()));

@@ -1,8 +1,8 @@
 //! When checkpoints are due and overdue, their settings, their key, and which tenants' records are held.
 
+use reeve_domain::audit::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
 use reeve_domain::backup::{self, policy};
-use reeve_domain::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
-use reeve_domain::keys::rewrap;
+use reeve_domain::cluster::keys::rewrap;
 use reeve_domain::{Command, Refusal, Revision, Stamp};
 
 use crate::backups::fixture::{DAY, HOUR, assert_refused, cluster, tenant};

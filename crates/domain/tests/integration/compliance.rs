@@ -1,18 +1,21 @@
 //! A line of the compliance report passes only on evidence.
 
+use reeve_domain::audit;
+use reeve_domain::audit::checkpoint::{self, Lock};
+use reeve_domain::audit::store::reports;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::backup::{self, policy};
-use reeve_domain::checkpoint::{self, Lock};
-use reeve_domain::compliance::Outcome::{self, Failed, NotChecked, Passed};
-use reeve_domain::compliance::access::{self, AccessLog};
-use reeve_domain::compliance::{self, Check, Observed, TenantReport};
-use reeve_domain::encryption::{Folder, Order, Report, Status};
-use reeve_domain::health::{AgeLimits, DatabaseMeasurements};
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::lineage::{self, Family};
-use reeve_domain::operation::Goal;
+use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
+use reeve_domain::compliance::data_access::{self, AccessLog};
+use reeve_domain::compliance::{self, Check, Observed, Outcome, TenantReport};
+use reeve_domain::group::encryption::{Folder, Order, Report, Status};
+use reeve_domain::machine::operation::Goal;
+use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::lineage::{self, Family};
 use reeve_domain::values::Slug;
-use reeve_domain::{Actor, Command, Stamp, TenantId, alert, audit, audit_store};
+use reeve_domain::{Actor, Command, Stamp, TenantId};
 
 use crate::backups::fixture::{DAY, announce, cluster, identity, tenant};
 use crate::backups::lineage::family;
@@ -174,7 +177,7 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
     exported.add(&record);
     assert_line(&report(&world, true, &log, &exported).checks, "residency", NotChecked, "copy was exported");
     world.state.cluster.holders_since = Some(Stamp(world.now));
-    log.incomplete = access::missing_history(&world.state, &tenant(1), Stamp(0));
+    log.incomplete = data_access::missing_history(&world.state, &tenant(1), Stamp(0));
     assert_line(&report(&world, true, &log, &Family::default()).checks, "access", NotChecked, "restored");
 
     world.state.backup_stores[&name("vn")].region = name("eu");
@@ -205,7 +208,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
 
     expect(&world, "database_audit", Failed, "too old");
     world.report_member("vn-1", |facts| {
-        facts.steps.insert(audit_store::alerts::CAPABILITY.to_owned());
+        facts.steps.insert(reports::CAPABILITY.to_owned());
     });
     expect(&world, "database_audit", NotChecked, "no record of vn-1");
     world.state.audit_store.members.insert(name("vn-1"), Default::default());

@@ -1,14 +1,15 @@
 //! Requirements of encryption at rest, and everything that must obey them.
 
-use reeve_domain::access::JoinKind;
+use reeve_domain::access::principal::JoinKind;
 use reeve_domain::backup;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::encryption::{self, Folder, Order, Report, Status, Subject};
+use reeve_domain::group::encryption::{self, Folder, Order, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::relocation::relocate;
+use reeve_domain::monitoring::alert;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::tenant::Create;
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, Refusal, alert};
+use reeve_domain::{Command, Refusal};
 
 use crate::backups::fixture::{announce, assert_refused, cluster, identity, tenant};
 use crate::fixture::{TestCluster, name};
@@ -126,7 +127,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
     send(&mut world, own(true)).unwrap();
     let start_move = |world: &mut TestCluster| {
         world.start(|operation| {
-            backup::Command::Move(relocate::Start {
+            backup::Command::Move(move_tenant::Start {
                 options: None,
                 measured_bytes: None,
                 tenant: tenant(1),

@@ -1,10 +1,10 @@
 //! Enrollment tokens in the state machine.
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::identity::Command as Order;
-use reeve_domain::identity::enrollment::{Create, Enroll, OidcRule};
+use reeve_domain::access::identity::Command as Order;
+use reeve_domain::access::identity::enrollment::{Create, Enroll, OidcRule};
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::Role;
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::Role;
 use reeve_domain::{Actor, Command, Refusal, TenantId};
 
 use crate::fixture::{TestCluster, name};

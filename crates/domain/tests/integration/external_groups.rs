@@ -1,17 +1,17 @@
 //! External groups: their kind, spare agents, handovers, outages, resolutions and restores.
 
-use reeve_domain::agent_record::{Statement, of_group, of_tenant, state_to};
+use reeve_domain::cluster::agent_record::{Statement, of_group, of_tenant, state_to};
+use reeve_domain::cluster::registry_restore::RestoreOutcome;
+use reeve_domain::cluster::version;
+use reeve_domain::group::external::handover::{self, GRACE_MS, REPEAT_MS, ReportedRole, Roles};
 use reeve_domain::group::external::{CA_BYTES_MAX, ProviderCa};
-use reeve_domain::group::handover::{self, GRACE_MS, REPEAT_MS, ReportedRole, Roles};
+use reeve_domain::group::replication::commands::{Action, Manage};
+use reeve_domain::group::replication::{Advance, Cause, Role, Transition};
 use reeve_domain::group::{Facts, Group, silence};
-use reeve_domain::operation::{self, Outcome};
-use reeve_domain::plan::operations::{OperationDecision, decide_next, orders_for};
-use reeve_domain::replication::commands::{Action, Manage};
-use reeve_domain::replication::{Advance, Cause, Role, Transition};
-use reeve_domain::restore::RestoreOutcome;
-use reeve_domain::{
-    Actor, Applied, Command, Epoch, Event, Refusal, Resolution, Stamp, State, TenantId, resolve, version,
-};
+use reeve_domain::machine::operation::plan::{OperationDecision, decide_next, orders_for};
+use reeve_domain::machine::operation::{self, Outcome};
+use reeve_domain::tenant::resolve;
+use reeve_domain::{Actor, Applied, Command, Epoch, Event, Refusal, Resolution, Stamp, State, TenantId};
 
 use crate::fixture::external::{PROVIDER_CA, endpoint, mint, redeem, server};
 use crate::fixture::standbys::confirm_admission;

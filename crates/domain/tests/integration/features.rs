@@ -2,26 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::alert::Kind;
-use reeve_domain::backup::restore::{CloneTenant, Point, Recover};
-use reeve_domain::backup::{self, window};
+use reeve_domain::backup::restore::{CloneTenant, Point, Recover, window};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked};
+use reeve_domain::group::external::features::{self, Feature, Level};
 use reeve_domain::group::external::{ExternalGroup, ExternalServer};
-use reeve_domain::group::features::{self, Feature, Level};
 use reeve_domain::group::policy::Edit;
-use reeve_domain::group::{Member, MemberStatus, ReportMember};
-use reeve_domain::health::AgeLimits;
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::operation::{SchedulingOptions, SetAllowlist, Status};
-use reeve_domain::plan::alerts::{AlertInputs, evaluate};
-use reeve_domain::relocation::relocate;
+use reeve_domain::group::{Member, MemberStatus, ReportMember, encryption, usage};
+use reeve_domain::machine::operation::{SchedulingOptions, Status};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::schema::options::{self, Options};
 use reeve_domain::schema::{self, Push};
+use reeve_domain::stream::cdc;
+use reeve_domain::tenant::allowlist::SetAllowlist;
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::limits::{Quota, Set, SetQuota};
 use reeve_domain::tenant::{Update, database_settings};
-use reeve_domain::usage::limits::{Quota, Set, SetQuota};
 use reeve_domain::values::{Cidr, Slug};
-use reeve_domain::{Command, OperationId, Refusal, Stamp, cdc, encryption, usage};
+use reeve_domain::{Command, OperationId, Refusal, Stamp, backup};
 
 use crate::backups::fixture::{DAY, HOUR, assert_refused, identity, tenant};
 use crate::backups::wal_archive::{archiving, at, report, send};
@@ -88,7 +89,7 @@ fn say(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),
@@ -218,7 +219,8 @@ fn a_tenant_neither_gets_a_need_that_its_group_cannot_serve_nor_moves_there_with
 fn an_allowlist_that_waited_for_a_move_is_not_reported_as_set() {
     let mut world = world(&["pg_dump"]);
     let scan = world.next_operation();
-    let order = reeve_domain::operation::Scan { tenant: tenant(1), operation: scan.clone(), turn: queued() };
+    let order =
+        reeve_domain::tenant::isolation::Scan { tenant: tenant(1), operation: scan.clone(), turn: queued() };
     say(&mut world, Command::ScanTenant(order)).unwrap();
     let moving = start_move(&mut world, EXTERNAL).unwrap();
     let allowing = allow(&mut world).unwrap();
@@ -302,7 +304,8 @@ fn a_store_that_archives_wal_takes_dumps_of_an_external_group_and_expects_no_arc
 
 fn dumps_are_due(world: &TestCluster) -> bool {
     let due = backup::schedule::plan(&world.state, &world.liveness_of(&[EXTERNAL]), Stamp(world.now));
-    due.iter().any(|due| due.kind == reeve_domain::operation::Kind::Backup && due.tenant == tenant(1))
+    due.iter()
+        .any(|due| due.kind == reeve_domain::machine::operation::Kind::Backup && due.tenant == tenant(1))
 }
 
 #[test]

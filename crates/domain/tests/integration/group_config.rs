@@ -1,10 +1,11 @@
 //! A group's PostgreSQL settings in the registry, and the list of protected settings.
 
-use reeve_domain::agent_record::{self, StatementBody};
 use reeve_domain::audit::{self, RecordFields};
+use reeve_domain::cluster::agent_record::{self, StatementBody};
+use reeve_domain::cluster::version;
+use reeve_domain::group::config::protected::{SettingError, check_setting};
 use reeve_domain::group::config::{SETTINGS_MAX, SettingState};
-use reeve_domain::group::protected::{SettingError, check_setting};
-use reeve_domain::{Applied, Command, Refusal, version};
+use reeve_domain::{Applied, Command, Refusal};
 
 use crate::fixture::config::configure;
 use crate::fixture::{TestCluster, name};

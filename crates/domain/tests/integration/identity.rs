@@ -1,9 +1,9 @@
 //! API tokens, sessions and single sign-on in the state machine.
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::identity::session::{self, CreateLink, Kind, Limits, RedeemLink};
-use reeve_domain::identity::{self, Command as Order, sso, token};
-use reeve_domain::policy::Role;
+use reeve_domain::access::identity::session::{self, CreateLink, Kind, Limits, RedeemLink};
+use reeve_domain::access::identity::{self, Command as Order, sso, token};
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::Role;
 use reeve_domain::{Actor, Command, Refusal, Stamp, TenantId};
 
 use crate::fixture::{ADMIN, TestCluster, name};

@@ -1,16 +1,17 @@
 //! Damage in members' databases: how it is recorded and ends, and what it protects.
 
-use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
+use reeve_domain::backup;
 use reeve_domain::backup::restore::Point;
-use reeve_domain::backup::retention::{self, KeptAs};
-use reeve_domain::backup::{self, expire};
-use reeve_domain::health::{AgeLimits, DatabaseMeasurements, Grade, conditions};
-use reeve_domain::integrity::{self, CAPABILITY, Check, ReportDamage, Reports, guard};
-use reeve_domain::plan::alerts::AlertEvaluation;
-use reeve_domain::relocation::relocate;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{self, Observation, Role};
-use reeve_domain::{Actor, Command, Stamp, version};
+use reeve_domain::backup::retention::{self, KeptAs, expire};
+use reeve_domain::cluster::version;
+use reeve_domain::group::integrity::{self, CAPABILITY, Check, ReportDamage, Reports, guard};
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{self, Observation, Role};
+use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
+use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
+use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements, Grade, conditions};
+use reeve_domain::relocation::move_tenant;
+use reeve_domain::{Actor, Command, Stamp};
 
 use crate::backups::fixture::{announce, assert_refused, cluster, tenant};
 use crate::fixture::{TestCluster, name};
@@ -50,7 +51,7 @@ fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<Strin
     }
     assert_eq!(integrity::plan(&world.state, &reports, now), []);
     let mut evaluation = AlertEvaluation::default();
-    integrity::alerts(&mut evaluation, &world.state, &reports, now);
+    alert_rules::integrity::evaluate(&mut evaluation, &world.state, &reports, now);
     let alerts = evaluation.wrong.into_values().filter(|alert| alert.kind == kind);
     alerts.map(|alert| alert.detail).collect()
 }
@@ -167,7 +168,7 @@ fn a_damaged_tenant_is_neither_moved_nor_deleted_while_a_standby_has_a_healthy_c
     announce(&mut world, "vn-1");
     damage(&mut world, "vn-1");
     let moved = world.start(|operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

@@ -1,11 +1,12 @@
 //! Findings open and close with agents' reports, keep their ids and block tenants; scans are read-only.
 
-use reeve_domain::isolation::{
-    self, CLOSED_MAX, NOBODYS, OPEN_MAX, ObservedFinding, ReportFindings, Rule, Severity,
+use reeve_domain::machine::operation::{Goal, Outcome, SchedulingOptions, Status};
+use reeve_domain::tenant::isolation::{
+    self, CLOSED_MAX, NOBODYS, OPEN_MAX, ObservedFinding, ReportFindings, Rule, Scan, Severity,
 };
-use reeve_domain::operation::{Goal, Outcome, Scan, SchedulingOptions, Status};
+use reeve_domain::tenant::{self, resolve};
 use reeve_domain::values::Slug;
-use reeve_domain::{Actor, Command, OperationId, Refusal, TenantId, resolve, tenant};
+use reeve_domain::{Actor, Command, OperationId, Refusal, TenantId};
 
 use crate::fixture::{TestCluster, name};
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use reeve_domain::agent_record::{self, StatementBody};
 use reeve_domain::backup::wal_archive;
-use reeve_domain::group::ReportMember;
-use reeve_domain::keys::rewrap::{self, Rewrap, Rewrapped};
-use reeve_domain::keys::{
+use reeve_domain::cluster::agent_record::{self, StatementBody};
+use reeve_domain::cluster::keys::rewrap::{self, Rewrap, Rewrapped};
+use reeve_domain::cluster::keys::{
     self, Auth, FormerFile, KeyInfo, Kind, NodeReport, Order, Provider, ProviderKind, Purpose, Recovery,
     Ring, envelopes, needs,
 };
+use reeve_domain::group::ReportMember;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::{Command, NodeId, Refusal, Stamp, State, TenantId, apply};
 

@@ -1,12 +1,14 @@
 //! Personal logins: who may have and end them, and when they end by themselves.
 
+use reeve_domain::access::database_login::{self, Access, Create, Order, Status};
+use reeve_domain::access::identity::session::{self, Session};
+use reeve_domain::access::identity::token::ApiToken;
+use reeve_domain::access::principal;
+use reeve_domain::access::role::{Role, Scope};
+use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
-use reeve_domain::identity::session::{self, Session};
-use reeve_domain::identity::token::ApiToken;
 use reeve_domain::ids::{LoginId, SessionId};
-use reeve_domain::login::{self, Access, Create, Order, Status};
-use reeve_domain::policy::{Role, Scope};
-use reeve_domain::{Actor, Command, Refusal, Stamp, State, access, version};
+use reeve_domain::{Actor, Command, Refusal, Stamp, State};
 
 use crate::backups::fixture::{DAY, HOUR, assert_refused, cluster, tenant};
 use crate::fixture::{TestCluster, name};
@@ -40,7 +42,7 @@ fn report(agent: &str, number: u64, status: Status) -> Command {
 fn upgrade_agents(world: &mut TestCluster) {
     let members = world.state.groups.values().flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
-        member.facts.steps.insert(login::CAPABILITY.to_owned());
+        member.facts.steps.insert(database_login::CAPABILITY.to_owned());
         let (agent, facts) = (member.name, member.facts);
         world.say(Command::ReportMember(ReportMember { agent, facts }));
     }
@@ -49,7 +51,7 @@ fn upgrade_agents(world: &mut TestCluster) {
 fn world() -> TestCluster {
     let mut world = cluster();
     upgrade_agents(&mut world);
-    access::admit(&mut world.state, Stamp(0), SERVICE, Role::Service, Scope::Fleet);
+    principal::admit(&mut world.state, Stamp(0), SERVICE, Role::Service, Scope::Fleet);
     world
 }
 
@@ -58,7 +60,7 @@ fn as_service(world: &mut TestCluster, command: Command) -> Result<(), Refusal> 
 }
 
 fn open(state: &State, group: &str, now: u64) -> usize {
-    login::of_group(state, &name(group), Stamp(now)).count()
+    database_login::of_group(state, &name(group), Stamp(now)).count()
 }
 
 /// By the names of their golden files.
@@ -92,14 +94,14 @@ pub fn add_to_log(world: &mut TestCluster) {
 
 #[test]
 fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
-    assert_refused(cluster().say(create(order(1, HOUR))).outcome, login::CAPABILITY);
+    assert_refused(cluster().say(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
     let mut world = world();
     assert_refused(world.say(create(order(1, DAY + 1))).outcome, "24 hours");
     assert_refused(world.say(create(order(1, 999))).outcome, "1 second");
     assert_refused(as_service(&mut world, create(order(1, 31 * DAY))), "30 days");
     as_service(&mut world, create(order(1, 30 * DAY))).unwrap();
     assert_refused(world.say(create(order(1, HOUR))).outcome, "exists already");
-    for number in 0..login::PER_TENANT_MAX as u64 {
+    for number in 0..database_login::PER_TENANT_MAX as u64 {
         world.say(create(order(100 + number, HOUR))).outcome.unwrap();
     }
     assert_refused(world.say(create(order(2, HOUR))).outcome, "db-login revoke");
@@ -134,10 +136,10 @@ fn a_login_ends_with_its_owners_rights() {
     ] {
         let mut state = world.state.clone();
         if revoked {
-            access::revoke(&mut state, SERVICE).unwrap();
+            principal::revoke(&mut state, SERVICE).unwrap();
         }
         if let Some((role, scope)) = enrolled.clone() {
-            access::admit(&mut state, Stamp(now + 1), SERVICE, role, scope);
+            principal::admit(&mut state, Stamp(now + 1), SERVICE, role, scope);
         }
         assert_eq!(open(&state, "vn-1", now + 2), expected, "{revoked} {enrolled:?}");
     }

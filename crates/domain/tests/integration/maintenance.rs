@@ -1,13 +1,13 @@
 //! Maintenance runs: the throttle, cancelling and retrying, giving way, and the verdict on a check.
 
+use reeve_domain::group::integrity::{self, Check, Reports};
 use reeve_domain::ids::MaintenanceId;
-use reeve_domain::integrity::{self, Check, Reports};
-use reeve_domain::maintenance::check::{self, Verdict};
-use reeve_domain::maintenance::{
+use reeve_domain::machine::operation::{self, Direction, Goal, Report, StepResult, Task};
+use reeve_domain::schema::migration::migrate::LockLimits;
+use reeve_domain::tenant::maintenance::check::{self, Verdict};
+use reeve_domain::tenant::maintenance::{
     self, Begin, EndCheck, Job, Kind, Manage, Order, Outcome, Run, Start, TenantResult, plan,
 };
-use reeve_domain::migration::migrate::LockLimits;
-use reeve_domain::operation::{self, Direction, Goal, Report, StepResult, Task};
 use reeve_domain::{Actor, Command, OperationId, Stamp, TenantId};
 
 use crate::backups::fixture::{assert_refused, cluster, tenant};

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use reeve_domain::audit::Verifier;
-use reeve_domain::credential::{NextCredential, Slot};
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::operation::{Outcome, Retry, Rotate, Scan, SchedulingOptions, SetAllowlist};
-use reeve_domain::resolve;
+use reeve_domain::machine::operation::{Outcome, Retry, SchedulingOptions};
+use reeve_domain::tenant::allowlist::SetAllowlist;
+use reeve_domain::tenant::credential::{NextCredential, Rotate, Slot};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule, Scan};
+use reeve_domain::tenant::resolve;
 use reeve_domain::values::{Claim, Slug};
 use reeve_domain::{Command, Entry, OperationId, State, TenantId, apply};
 

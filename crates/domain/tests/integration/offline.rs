@@ -1,8 +1,9 @@
 //! Sites that work without the registry.
 
+use reeve_domain::access::principal;
+use reeve_domain::access::role::{Role, Scope};
 use reeve_domain::group::offline::{self, LIMIT_MS_MAX, Set, Site};
-use reeve_domain::policy::{Role, Scope};
-use reeve_domain::{Command, Stamp, access};
+use reeve_domain::{Command, Stamp};
 
 use crate::fixture::{TestCluster, name};
 
@@ -16,7 +17,7 @@ fn only_the_members_and_services_of_a_site_get_longer_certificates() {
     let mut world = TestCluster::hospital();
     let cluster = world.state.cluster.name.clone();
     let id = |who: &str| format!("spiffe://{cluster}/{who}");
-    access::admit(&mut world.state, Stamp(1), &id("svc/ward"), Role::Service, Scope::Fleet);
+    principal::admit(&mut world.state, Stamp(1), &id("svc/ward"), Role::Service, Scope::Fleet);
     for (command, expected) in [
         (set("mars-1", 1_000, &[]), "mars-1"),
         (set("vn-1", 999, &[]), "between 1 s and 30 days"),

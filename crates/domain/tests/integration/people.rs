@@ -1,11 +1,12 @@
 //! People's profiles, and sessions that the identity provider ends.
 
-use reeve_domain::access_policy::{Order as PolicyOrder, approval};
-use reeve_domain::identity::profile::{Profile, Update};
-use reeve_domain::identity::provider_session::{self, Logout, ProviderSession, Refresh, Withdraw};
-use reeve_domain::identity::{Command as Order, session, sso};
-use reeve_domain::policy::Role;
-use reeve_domain::{Actor, Command, Stamp, version};
+use reeve_domain::access::identity::profile::{Profile, Update};
+use reeve_domain::access::identity::provider_session::{self, Logout, ProviderSession, Refresh, Withdraw};
+use reeve_domain::access::identity::{Command as Order, session, sso};
+use reeve_domain::access::policy::{Order as PolicyOrder, approval};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::version;
+use reeve_domain::{Actor, Command, Stamp};
 
 use crate::fixture::{ADMIN, TestCluster, sealed};
 

@@ -3,15 +3,14 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::credential::NextCredential;
-use reeve_domain::operation::{
-    DesiredChange, Operation, Outcome, Retry, Rotate, SchedulingOptions, SetAllowlist,
-};
-use reeve_domain::plan::operations::{OperationDecision, decide_next, orders_for};
-use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
-use reeve_domain::policy::Role;
-use reeve_domain::resolve;
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::Role;
+use reeve_domain::group::liveness::{AgentLiveness, HeartbeatSample};
+use reeve_domain::machine::operation::plan::{OperationDecision, decide_next, orders_for};
+use reeve_domain::machine::operation::{DesiredChange, Operation, Outcome, Retry, SchedulingOptions};
+use reeve_domain::tenant::allowlist::SetAllowlist;
+use reeve_domain::tenant::credential::{NextCredential, Rotate};
+use reeve_domain::tenant::resolve;
 use reeve_domain::values::{Cidr, Claim, Domain, Slug};
 use reeve_domain::{Applied, Command, Event, Stamp, TenantId};
 

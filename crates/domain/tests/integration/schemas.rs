@@ -1,11 +1,12 @@
 //! Pushed schema channels: pushing again, chunk storage, placement, and the cluster version.
 
-use reeve_domain::agent_record::{self, StatementBody};
+use reeve_domain::cluster::agent_record::{self, StatementBody};
+use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
-use reeve_domain::operation::{Outcome, Report};
+use reeve_domain::machine::operation::{Outcome, Report};
 use reeve_domain::schema::{self, CHUNK_BYTES_MAX, Chunk, Push, STORED_BYTES_MAX, UNUSED_KEEP_MS, Upload};
 use reeve_domain::tenant::Create;
-use reeve_domain::{Command, Refusal, TenantId, digest, version};
+use reeve_domain::{Command, Refusal, TenantId, digest};
 
 use crate::fixture::schema::{file, migrations, push_of, upload};
 use crate::fixture::{TestCluster, name};

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::alert::Kind;
+use reeve_domain::access::principal;
+use reeve_domain::access::role::{Role, Scope};
 use reeve_domain::backup;
 use reeve_domain::backup::restore::{Point, Recover};
-use reeve_domain::erasure::erase;
-use reeve_domain::operation::{Goal, Status};
-use reeve_domain::policy::{Role, Scope};
-use reeve_domain::relocation::relocate;
+use reeve_domain::cluster::keys;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::secret::Sealed;
-use reeve_domain::webhook::delivery::{Delivery, Failing, Outcome, Progress};
-use reeve_domain::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
-use reeve_domain::webhook::{ALERT_AFTER_MS, Order, Report, Spec, Update, WEBHOOKS_MAX, Webhook};
-use reeve_domain::{Actor, Command, Refusal, Revision, Stamp, access, keys};
+use reeve_domain::stream::webhook::delivery::{Delivery, Failing, Outcome, Progress};
+use reeve_domain::stream::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
+use reeve_domain::stream::webhook::{ALERT_AFTER_MS, Order, Report, Spec, Update, WEBHOOKS_MAX, Webhook};
+use reeve_domain::tenant::erasure::erase;
+use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 
 use crate::backups::fixture::{announce, assert_refused, cluster, tenant};
 use crate::fixture::standbys::elect;
@@ -179,7 +181,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
     announce(&mut world, "vn-2");
     world.back_up(2);
     let relocate = |operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),
@@ -250,7 +252,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     assert_refused(say(&mut world, Order::Test(name("erp"))), "no webhook erp");
 
     let bob = "spiffe://hospital/person/bob";
-    access::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
+    principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
     let mut as_bob = |order| world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome;
     for order in [Order::Test(name("billing")), Order::Remove(name("billing")), replay(0)] {
         assert_refused(as_bob(order), "belongs to");
@@ -261,7 +263,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     assert!(erp.principal(&world.state, Stamp(world.now)).is_ok());
     world.say(Command::RevokePrincipal { principal: bob.into() });
     assert!(erp.principal(&world.state, Stamp(world.now)).is_err());
-    access::admit(&mut world.state, Stamp(9_000), bob, Role::Operator, Scope::Fleet);
+    principal::admit(&mut world.state, Stamp(9_000), bob, Role::Operator, Scope::Fleet);
     assert!(erp.principal(&world.state, Stamp(9_000)).is_err());
 
     world.suspend_and_resume(1);
@@ -404,7 +406,7 @@ fn events_that_leave_the_log_undelivered_are_counted_and_alerted() {
 #[test]
 fn a_request_for_approval_is_announced_without_its_reason() {
     let mut world = subscribed(TestCluster::hospital());
-    world.state.cluster.version = reeve_domain::version::RELEASE_0_3;
+    world.state.cluster.version = reeve_domain::cluster::version::RELEASE_0_3;
     world.say(crate::approvals::request_in_words()).outcome.unwrap();
     let (_, event) = world.state.webhooks.log.after(0).last().unwrap();
     assert_eq!(
@@ -489,7 +491,7 @@ fn an_edit_keeps_the_position_and_sends_no_token_to_another_origin() {
 fn an_edited_webhook_has_the_view_of_the_principal_that_chose_its_url() {
     let mut world = subscribed(cluster());
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
-    access::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
+    principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
     let as_bob = |world: &mut TestCluster, order| {
         world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome
     };

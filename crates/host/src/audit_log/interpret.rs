@@ -11,7 +11,7 @@ use reeve_database::schema::audited_tables::AUDIT_ROLE;
 use reeve_database::sql::command::{Command, Kind};
 use reeve_database::sql::{self, Statement};
 use reeve_domain::TenantId;
-use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
+use reeve_domain::audit::store::reports::EMERGENCY_ACCESS;
 use serde::{Deserialize, Serialize};
 
 use super::line::{Event, Line, PgauditEntry};

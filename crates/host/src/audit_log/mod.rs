@@ -32,7 +32,7 @@ use reeve_convert::time;
 use reeve_database::marks;
 use reeve_database::redact::Names;
 use reeve_database::roles::DUMP_ROLE;
-use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
+use reeve_domain::audit::store::reports::EMERGENCY_ACCESS;
 use reeve_domain::{Stamp, TenantId};
 use reeve_proto::v1::{AuditLogProblem, DatabaseAuditRecord as Record};
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use reeve_domain::usage::disk::{Disk, Purpose, Trend, default_min_free};
+use reeve_domain::group::usage::disk::{Disk, Purpose, Trend, default_min_free};
 use reeve_domain::values::Name;
 use tokio::task::JoinHandle;
 

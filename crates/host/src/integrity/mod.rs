@@ -9,7 +9,7 @@ use reeve_database::Error;
 use reeve_database::backup::shortened;
 use reeve_database::integrity::{Relation, amcheck, folder_of, list};
 use reeve_domain::TenantId;
-use reeve_domain::integrity::SERVER;
+use reeve_domain::group::integrity::SERVER;
 
 use crate::handle::Host;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use reeve_database::isolation::{CheckTarget, found};
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
 
 use crate::handle::Host;
 

@@ -2,7 +2,7 @@
 
 use reeve_database::Error;
 use reeve_database::isolation::{CheckTarget, found, tenant};
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use crate::handle::Host;

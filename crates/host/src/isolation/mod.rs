@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use reeve_database::Error;
 use reeve_database::isolation::streams::Registered;
 use reeve_database::isolation::{AllowedObjects, CheckTarget, begin, found, logins, shared_catalogs};
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 
 use crate::handle::Host;
 

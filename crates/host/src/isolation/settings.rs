@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use reeve_database::Error;
 use reeve_database::isolation::found;
-use reeve_domain::group::protected::protection;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::group::config::protected::protection;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use crate::audit_log::settings::other_libraries;

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use reeve_database::Error;
 use reeve_domain::Revision;
 use reeve_domain::group::config::Config;
-use reeve_domain::group::protected::check_setting;
+use reeve_domain::group::config::protected::check_setting;
 use tracing::info;
 
 use self::restart::end_postmaster_on_request;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_database::Error;
-use reeve_domain::replication::LEASE_MS;
-use reeve_domain::replication::lease::CHOICES_MS;
+use reeve_domain::group::replication::LEASE_MS;
+use reeve_domain::group::replication::lease::CHOICES_MS;
 use tokio::sync::{OnceCell, watch};
 use tracing::warn;
 
@@ -138,7 +138,7 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::replication::RENEW_EVERY_MS;
+    use reeve_domain::group::replication::RENEW_EVERY_MS;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_database::server::settings::OF_WAL_RECEIVER;
-use reeve_domain::replication::Role;
+use reeve_domain::group::replication::Role;
 use reeve_proto::v1::replication_report::Standby;
 use reeve_proto::v1::{self, MemberRole, ReplicationReport};
 use tokio::runtime::Handle;

@@ -32,7 +32,7 @@ use std::time::Duration;
 use anyhow::Context;
 use reeve_client::Credentials;
 use reeve_client::grpc::Api;
-use reeve_domain::replication::Role;
+use reeve_domain::group::replication::Role;
 use reeve_proto::v1::MemberRole;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, watch};
@@ -59,12 +59,12 @@ const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the agent announces to the registry, in addition to its steps.
 pub fn capabilities() -> Vec<String> {
-    let lease = reeve_domain::replication::lease::CAPABILITY;
+    let lease = reeve_domain::group::replication::lease::CAPABILITY;
     vec![
         lease.to_owned(),
         reeve_domain::group::opening::CAPABILITY.to_owned(),
-        reeve_domain::cdc::CAPABILITY.to_owned(),
-        reeve_domain::cdc::EDIT_CAPABILITY.to_owned(),
+        reeve_domain::stream::cdc::CAPABILITY.to_owned(),
+        reeve_domain::stream::cdc::EDIT_CAPABILITY.to_owned(),
     ]
 }
 

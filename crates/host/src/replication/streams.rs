@@ -19,7 +19,7 @@ use reeve_database::Error;
 use reeve_database::cdc::slots::PREFIX;
 use reeve_database::identifiers::literal;
 use reeve_database::roles::REPLICATOR;
-use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
+use reeve_domain::stream::cdc::readiness::FAILOVER_SLOTS_SINCE;
 use serde::{Deserialize, Serialize};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::{Instant, sleep, timeout};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use reeve_domain::replication::Lsn;
+use reeve_domain::group::replication::Lsn;
 
 use super::saved::DivergedWal;
 

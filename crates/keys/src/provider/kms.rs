@@ -2,7 +2,7 @@
 
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequestBody;
-use reeve_domain::keys::{Auth, Provider};
+use reeve_domain::cluster::keys::{Auth, Provider};
 use reeve_storage::store::{S3Settings, aws_credentials, error_chain};
 use serde_json::{Value, json};
 

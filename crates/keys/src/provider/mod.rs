@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_domain::cluster::keys::{Auth, Provider, ProviderKind};
 use reeve_storage::envelope::EnvelopeKey;
 use reeve_storage::http_client::{self, RequestError, is_loopback};
 use reeve_storage::store::error_chain;

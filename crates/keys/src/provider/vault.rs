@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use reeve_domain::cluster::keys::{Auth, Provider};
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::keys::{Auth, Provider};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 

@@ -9,7 +9,7 @@ mod ring;
 use std::sync::Arc;
 
 use reeve_domain::Stamp;
-use reeve_domain::keys::{Kind, Ring};
+use reeve_domain::cluster::keys::{Kind, Ring};
 use reeve_keys::{Edit, KeyFile, KeyRing, RecoveryKey};
 
 fn file(byte: u8) -> KeyFile {

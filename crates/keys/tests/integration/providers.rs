@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_domain::cluster::keys::{Auth, Provider, ProviderKind};
 use reeve_keys::provider::validate;
 use reeve_keys::{Error, KeyProvider};
 use reeve_support::key_services::{Kms, Vault, calls, standby_of};

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use reeve_domain::TenantId;
-use reeve_domain::keys::Provider;
+use reeve_domain::cluster::keys::Provider;
 use reeve_keys::{KeyProvider, RootKey, tenant_key};
 
 use super::*;

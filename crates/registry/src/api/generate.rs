@@ -2,9 +2,9 @@
 
 use reeve_convert::NewTenantSpec;
 use reeve_domain::backup::deleted::Identity;
-use reeve_domain::credential::Slot;
 use reeve_domain::secret::Sealed;
 use reeve_domain::tenant::Create;
+use reeve_domain::tenant::credential::Slot;
 use reeve_domain::{OperationId, State, TenantId};
 use reeve_pki::{JoinToken, token};
 use tonic::Status;

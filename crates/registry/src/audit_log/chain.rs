@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use imbl::OrdMap;
-use reeve_domain::audit_store::{MemberHead, Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{MemberHead, Order, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 use tokio::time::{Instant, sleep};

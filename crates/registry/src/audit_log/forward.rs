@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
-use reeve_domain::audit_store::layout::{self, PartName};
-use reeve_domain::audit_store::search::{Event, POSTGRES};
-use reeve_domain::audit_store::{Order, Position, tenants};
+use reeve_domain::audit::store::layout::{self, PartName};
+use reeve_domain::audit::store::search::{Event, POSTGRES};
+use reeve_domain::audit::store::{Order, Position, tenants};
+use reeve_domain::cluster::version;
 use reeve_domain::values::Name;
-use reeve_domain::{Revision, TenantId, version};
+use reeve_domain::{Revision, TenantId};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

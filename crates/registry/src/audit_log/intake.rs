@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::State;
-use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
+use reeve_domain::audit::store::reports::EMERGENCY_ACCESS;
 use reeve_domain::values::Name;
 use reeve_proto::{audit_segment, v1};
 use tokio::time::{Instant, timeout_at};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use reeve_domain::audit_store::MemberHead;
-use reeve_domain::audit_store::alerts::Reports;
+use reeve_domain::audit::store::MemberHead;
+use reeve_domain::audit::store::reports::Reports;
 use reeve_domain::digest::Hash;
 use reeve_domain::values::Name;
 

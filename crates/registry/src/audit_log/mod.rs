@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use reeve_domain::Command;
-use reeve_domain::audit_store::Order;
-use reeve_domain::audit_store::alerts::Reports;
+use reeve_domain::audit::store::Order;
+use reeve_domain::audit::store::reports::Reports;
 use tokio::runtime::Handle;
 
 pub(crate) use self::chain::run;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use reeve_audit::checkpoint::Signed;
 use reeve_audit::objects;
-use reeve_domain::alert::{Kind, RaisedAlert};
-use reeve_domain::audit_store::{Break, MemberHead, Order, UsedStore, layout, regional};
-use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::audit::store::{Break, MemberHead, Order, UsedStore, layout, regional};
+use reeve_domain::monitoring::alert::{Kind, RaisedAlert};
+use reeve_domain::monitoring::alert_rules::AlertEvaluation;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 
@@ -15,7 +15,7 @@ use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
 /// Takes the place of a member's name in the record and the alert of a lost checkpoint.
-const CHECKPOINTS: &str = reeve_domain::alert::STORED_CHECKPOINTS;
+const CHECKPOINTS: &str = reeve_domain::monitoring::alert::STORED_CHECKPOINTS;
 /// As long as a break in a member's chain is reported.
 const REPORT_FOR_MS: u64 = 3_600_000;
 /// A segment can have a part for each tenant.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_domain::audit_store::search::Event;
+use reeve_domain::audit::store::search::Event;
 use reeve_storage::http_client;
 use rustls::ClientConfig;
 use rustls_pki_types::pem::PemObject;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use reeve_domain::audit::store::layout::{self, PartName};
+use reeve_domain::audit::store::search::{Event, Hits, registry_id, start_of};
 use reeve_domain::audit::{self, RecordFields};
-use reeve_domain::audit_store::layout::{self, PartName};
-use reeve_domain::audit_store::search::{Event, Hits, registry_id, start_of};
 use reeve_domain::{Revision, Stamp, State, TenantId};
 use tokio::time::{Instant, timeout, timeout_at};
 

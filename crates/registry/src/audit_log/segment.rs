@@ -2,9 +2,9 @@
 
 use prost::Message;
 use reeve_convert::audit_event::stamp;
-use reeve_domain::audit_store::layout::PartName;
-use reeve_domain::audit_store::search::{Event, POSTGRES};
-use reeve_domain::audit_store::{MemberHead, tenants};
+use reeve_domain::audit::store::layout::PartName;
+use reeve_domain::audit::store::search::{Event, POSTGRES};
+use reeve_domain::audit::store::{MemberHead, tenants};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State, TenantId};

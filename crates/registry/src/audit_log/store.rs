@@ -1,4 +1,4 @@
-//! Opens the audit store, and reads and writes its objects. Their names are in `reeve_domain::audit_store::layout`.
+//! Opens the audit store, and reads and writes its objects. Their names are in `reeve_domain::audit::store::layout`.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use prost::Message;
-use reeve_domain::audit_store::{self, Order, UsedStore, layout, regional};
-use reeve_domain::checkpoint::Lock;
-use reeve_domain::erasure::erase;
+use reeve_domain::audit;
+use reeve_domain::audit::checkpoint::Lock;
+use reeve_domain::audit::store::{Order, UsedStore, layout, regional};
+use reeve_domain::tenant::erasure::erase;
 use reeve_domain::values::Name;
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
@@ -49,7 +50,7 @@ pub(crate) enum Found {
 pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
-    let chosen = audit_store::choose(state, &node.audit_log.settings.store)?;
+    let chosen = audit::store::choose(state, &node.audit_log.settings.store)?;
     let (store, used) = (open_to_write(node, state, chosen).await?, UsedStore::of(chosen));
     if state.audit_store.used.last() != Some(&used) {
         super::propose(node, Order::Use(used)).await?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::State;
-use reeve_domain::ca::{Hierarchy, Renew, root_pem};
+use reeve_domain::cluster::ca::{Hierarchy, Renew, root_pem};
 use reeve_domain::secret::Sealed;
 use reeve_pki::{bundle, ca};
 use zeroize::Zeroizing;

@@ -1,8 +1,8 @@
 //! Generates and encrypts tenants' passwords before a proposal, each bound to its tenant, login and version.
 
 use reeve_domain::TenantId;
-use reeve_domain::credential::{Credential, NextCredential, Slot};
 use reeve_domain::secret::Sealed;
+use reeve_domain::tenant::credential::{Credential, NextCredential, Slot};
 
 use super::Authority;
 use crate::keys;

@@ -1,7 +1,7 @@
 use std::time::SystemTime;
 
-use reeve_domain::access;
-use reeve_domain::policy::{Role, Scope};
+use reeve_domain::access::principal;
+use reeve_domain::access::role::{Role, Scope};
 use reeve_domain::{Stamp, State};
 use reeve_pki::{Certificate, Credentials, KeyRequest, SpiffeId, Usage, ca};
 
@@ -26,7 +26,7 @@ fn founded() -> TestCluster {
     state.cluster.issuing_chain_pem = format!("{}{}", issuing.cert_pem, authority.cert_pem);
     state.cluster.root_ca_pem = authority.cert_pem;
     for (id, role) in [("node/1", Role::Node), ("agent/vn-1", Role::Agent), ("svc/ehr", Role::Service)] {
-        access::admit(&mut state, Stamp(1), &format!("spiffe://hospital/{id}"), role, Scope::Fleet);
+        principal::admit(&mut state, Stamp(1), &format!("spiffe://hospital/{id}"), role, Scope::Fleet);
     }
     TestCluster { root, state }
 }
@@ -86,7 +86,7 @@ fn each_kind_gets_its_own_certificates_and_no_other() {
 #[test]
 fn a_revoked_principal_gets_none() {
     let mut founded = founded();
-    access::revoke(&mut founded.state, "spiffe://hospital/svc/ehr").unwrap();
+    principal::revoke(&mut founded.state, "spiffe://hospital/svc/ehr").unwrap();
     let refused = founded.issue("spiffe://hospital/svc/ehr", Usage::Client).err().unwrap();
     assert!(refused.to_string().contains("revoked"), "{refused}");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use reeve_convert::signed_record::{Error, RecordExport, RecordVerifier, SignedRecord, read};
-use reeve_domain::agent_record::{Statement, StatementBody};
+use reeve_domain::cluster::agent_record::{Statement, StatementBody};
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State, TenantId};
 use serde::Serialize;

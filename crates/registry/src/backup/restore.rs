@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::restore as domain_restore;
-use reeve_domain::restore::{RestoreDecision, RestoredState};
+use reeve_domain::cluster::registry_restore::{self as domain_restore, RestoreDecision, RestoredState};
 use reeve_domain::{Stamp, State};
 use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
 use reeve_storage::files;

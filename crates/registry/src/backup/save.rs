@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::SystemTime;
 
 use aws_lc_rs::rand;
-use reeve_domain::entry::FORMAT as ENTRY_FORMAT;
+use reeve_domain::machine::entry::FORMAT as ENTRY_FORMAT;
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State};
 use reeve_storage::envelope::{self, EnvelopeKey};
@@ -29,7 +29,7 @@ pub(super) struct KeyFrame {
     pub(super) key: Sealed,
     /// Has the root key of `key`. Left out until the cluster's keys are first changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) ring: Option<std::sync::Arc<reeve_domain::keys::Ring>>,
+    pub(super) ring: Option<std::sync::Arc<reeve_domain::cluster::keys::Ring>>,
 }
 
 /// How much is in it: a file that was cut between two blocks is found out.

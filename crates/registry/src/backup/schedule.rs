@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_domain::Command;
 use reeve_domain::Revision;
-use reeve_domain::command::AuditOnly;
+use reeve_domain::machine::command::AuditOnly;
 use reeve_storage::store::{Reason, StoreError, error_chain};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

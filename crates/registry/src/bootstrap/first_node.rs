@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_domain::audit::Seed;
-use reeve_domain::command::BootstrapCluster;
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
+use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp};
 use reeve_storage::files;
@@ -143,7 +143,7 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapC
     let version = reeve_consensus::release::known().max;
     let mut keys = from.issuing_key_pem.split_inclusive("-----END PRIVATE KEY-----\n");
     let issuing_key = root.seal(ISSUING_KEY, keys.next().unwrap_or_default().as_bytes())?;
-    let root_ca_key = keys.next().filter(|_| version >= reeve_domain::version::RELEASE_0_2);
+    let root_ca_key = keys.next().filter(|_| version >= reeve_domain::cluster::version::RELEASE_0_2);
     let root_ca_key = root_ca_key.map(|key| root.seal(ROOT_CA_KEY, key.as_bytes())).transpose()?;
     Ok(BootstrapCluster {
         cluster: Name::parse(&from.cluster).context("cluster")?,

@@ -1,6 +1,6 @@
 //! Settings of scheduled credential rotation.
 
-use reeve_domain::operation::GRACE_MS;
+use reeve_domain::tenant::credential::GRACE_MS;
 use serde::{Deserialize, Serialize};
 
 use super::Error;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use reeve_domain::identity::profile;
-use reeve_domain::policy::Role;
+use reeve_domain::access::identity::profile;
+use reeve_domain::access::role::Role;
 use serde::{Deserialize, Serialize};
 
 use super::Error;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use reeve_domain::alert::{RaisedAlert, ReportAlerts};
 use reeve_domain::ids::AlertId;
-use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, evaluate};
+use reeve_domain::monitoring::alert::{RaisedAlert, ReportAlerts};
+use reeve_domain::monitoring::alert_rules::{self, AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
-use reeve_domain::{Command, State, audit_store, integrity, usage};
+use reeve_domain::{Command, State};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -108,13 +108,21 @@ async fn news(
         (found, counted)
     });
     let (mut found, counted) = evaluation.await.ok()?;
-    node.usage
-        .with_reports(|reports| usage::alerts::evaluate(&mut found, state, reports, controllers::wall()));
-    node.integrity.with_reports(|reports| integrity::alerts(&mut found, state, reports, controllers::wall()));
+    node.usage.with_reports(|reports| {
+        alert_rules::usage::evaluate(&mut found, state, reports, controllers::wall())
+    });
+    node.integrity.with_reports(|reports| {
+        alert_rules::integrity::evaluate(&mut found, state, reports, controllers::wall())
+    });
     let (reports, liveness) = (crate::audit_log::reports(node), node.liveness.own());
-    audit_store::alerts::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
+    alert_rules::audit_records::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
     crate::audit_log::presence::alerts(&mut found, state, controllers::wall());
-    reeve_domain::cdc::status::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
+    reeve_domain::monitoring::alert_rules::streams::evaluate(
+        &mut found,
+        state,
+        &node.streams.lock(),
+        controllers::wall(),
+    );
     super::partial_streams::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
     *census = counted;
     delta(state, &found, memory, now)

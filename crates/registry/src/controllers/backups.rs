@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use reeve_consensus::threads;
+use reeve_domain::backup::mask::copy::{self, ExpireCopy};
 use reeve_domain::backup::{self, schedule};
-use reeve_domain::mask::copy::{self, ExpireCopy};
 use reeve_domain::{Command, OperationId, TenantId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::Command;
-use reeve_domain::ca::Order;
+use reeve_domain::cluster::ca::Order;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::plan::cluster_version::{Reason, VersionDecision, plan};
+use reeve_domain::cluster::version::plan::{Reason, VersionDecision, plan};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

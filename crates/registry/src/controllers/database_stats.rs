@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::health::{DatabaseMeasurements, Growth};
-use reeve_domain::usage::Load;
+use reeve_domain::group::usage::Load;
+use reeve_domain::monitoring::health::{DatabaseMeasurements, Growth};
 use reeve_domain::{Stamp, TenantId};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use reeve_domain::Command;
-use reeve_domain::cdc::Order;
+use reeve_domain::stream::cdc::Order;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use reeve_convert::history::points_from_wire;
 use reeve_domain::TenantId;
-use reeve_domain::usage::history::Point;
+use reeve_domain::monitoring::history::Point;
 use reeve_domain::values::Name;
 use reeve_proto::v1::MemberActivity;
 use tokio::sync::oneshot;

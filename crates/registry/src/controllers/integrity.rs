@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::integrity::{self, Report, ReportDamage, Reports};
+use reeve_domain::group::integrity::{self, Report, ReportDamage, Reports};
 use reeve_domain::values::Name;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use reeve_domain::keys::{self, Kind, Order, Purpose, rewrap};
-use reeve_domain::{Command, State, TenantId, version};
+use reeve_domain::cluster::keys::{self, Kind, Order, Purpose, rewrap};
+use reeve_domain::cluster::version;
+use reeve_domain::{Command, State, TenantId};
 use reeve_keys::{Edit, KeyProvider};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

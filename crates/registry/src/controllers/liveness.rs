@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use reeve_domain::Stamp;
-use reeve_domain::operation::Progress;
-use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
+use reeve_domain::group::liveness::{AgentLiveness, HeartbeatSample};
+use reeve_domain::machine::operation::Progress;
 use reeve_domain::values::Name;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_domain::ids::MaintenanceId;
-use reeve_domain::maintenance::check::{self, Verdict};
-use reeve_domain::maintenance::{self, Begin, EndCheck, Order, plan};
+use reeve_domain::tenant::maintenance::check::{self, Verdict};
+use reeve_domain::tenant::maintenance::{self, Begin, EndCheck, Order, plan};
 use reeve_domain::{Command, OperationId, Stamp, State, TenantId};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use reeve_domain::migration::rollout::{self, Advance, Move, Status};
-use reeve_domain::migration::{Order, drift};
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::migrations::{self, Decision};
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::schema::migration::plan::Decision;
+use reeve_domain::schema::migration::rollout::{self, Advance, Move, Status};
+use reeve_domain::schema::migration::{self, Order, drift};
 use reeve_domain::{Command, OperationId, State};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -100,7 +100,7 @@ fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Ord
     let new_id = || OperationId::from_random(rand::random());
     let mut orders = Vec::new();
     for running in rollout::all(state).filter(|one| one.status == Status::Running) {
-        let moves = match migrations::plan(state, running, liveness, now) {
+        let moves = match migration::plan::plan(state, running, liveness, now) {
             Decision::Migrate(tenants) => {
                 let migrate = |tenant| Move::Migrate { tenant, operation: new_id() };
                 tenants.into_iter().map(migrate).collect()
@@ -112,8 +112,8 @@ fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Ord
         orders.extend(moves.into_iter().map(advance));
     }
     let check = |tenant| Order::StartDriftCheck(drift::Start { tenant, operation: new_id() });
-    orders.extend(migrations::drift_checks(state, liveness, now).into_iter().map(check));
-    let overdue = with_schedule.then(|| migrations::overdue_drift_checks(state, now));
+    orders.extend(migration::plan::drift_checks(state, liveness, now).into_iter().map(check));
+    let overdue = with_schedule.then(|| migration::plan::overdue_drift_checks(state, now));
     let overdue = overdue.filter(|tenants| !tenants.is_empty());
     orders.extend(overdue.map(|tenants| Order::RequestDriftChecks(drift::Request::Scheduled(tenants))));
     orders

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::plan::{AGENT_SILENT_MS, operations, queue};
+use reeve_domain::group::liveness::AGENT_SILENT_MS;
+use reeve_domain::machine::operation::{self, plan_queue};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -54,12 +55,12 @@ async fn round(node: &NodeContext, led: &mut LeaderTenure) {
     let state = &published.state;
     let (liveness, now) = (node.liveness.own(), controllers::now(state));
     let mut due: Vec<Command> = Vec::new();
-    for timeout in operations::plan(state, &liveness, now) {
+    for timeout in operation::plan::plan(state, &liveness, now) {
         info!(operation = %timeout.operation, step = timeout.step, attempt = timeout.attempt, "a step's attempt timed out");
         due.push(Command::TimeoutStep(timeout));
     }
     if led.for_long(node.consensus.term()) {
-        for begin in queue::plan(state, &liveness, now) {
+        for begin in plan_queue::plan(state, &liveness, now) {
             info!(operation = %begin.operation, "starting a queued operation: the operations ahead of it wait for unresponsive agents");
             due.push(Command::BeginOperation(begin));
         }

@@ -1,11 +1,11 @@
 //! Raises `StreamDown` for change streams that run but leave out tables.
 
 use reeve_domain::State;
-use reeve_domain::alert::{Kind, RaisedAlert};
-use reeve_domain::cdc::report::Observations;
-use reeve_domain::cdc::status;
 use reeve_domain::ids::Stamp;
-use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::monitoring::alert::{Kind, RaisedAlert};
+use reeve_domain::monitoring::alert_rules::AlertEvaluation;
+use reeve_domain::stream::cdc::report::Observations;
+use reeve_domain::stream::cdc::status;
 
 /// A group has only one `StreamDown` alert. If streams that send nothing have already raised it, their detail is kept.
 pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {

@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::group::handover;
+use reeve_domain::group::external::handover;
+use reeve_domain::group::replication::{
+    Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan,
+};
 use reeve_domain::group::updates::{self, Step};
-use reeve_domain::replication::{Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};

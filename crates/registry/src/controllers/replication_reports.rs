@@ -8,11 +8,11 @@ use reeve_consensus::Consensus;
 use reeve_convert::replication::{LeaderView, ReportDetails};
 use reeve_domain::State;
 use reeve_domain::group::admission::VersionCache;
-use reeve_domain::group::handover::ReportedRole;
+use reeve_domain::group::external::handover::ReportedRole;
+use reeve_domain::group::integrity::guard::standby_fault;
+use reeve_domain::group::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::group::{Group, config};
-use reeve_domain::integrity::guard::standby_fault;
-use reeve_domain::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
 use reeve_domain::values::Name;
 use tokio::time::Instant;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use reeve_domain::operation::{Priority, Rotate, SchedulingOptions};
-use reeve_domain::plan::rotation::{Schedule, due};
+use reeve_domain::machine::operation::{Priority, SchedulingOptions};
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::credential::Rotate;
+use reeve_domain::tenant::credential::rotation_schedule::{Schedule, due};
 use reeve_domain::{Command, OperationId, State, TenantId};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;

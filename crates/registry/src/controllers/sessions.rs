@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
-use reeve_domain::identity::provider_session::{self, ProviderSession, Refresh, Withdraw};
-use reeve_domain::identity::session::Session;
+use reeve_domain::access::identity;
+use reeve_domain::access::identity::provider_session::{self, ProviderSession, Refresh, Withdraw};
+use reeve_domain::access::identity::session::Session;
 use reeve_domain::ids::SessionId;
-use reeve_domain::{Command, State, identity};
+use reeve_domain::{Command, State};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

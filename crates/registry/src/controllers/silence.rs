@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use reeve_domain::Command;
+use reeve_domain::cluster::version;
 use reeve_domain::group::silence::{Detector, ROUND_MS, Report};
-use reeve_domain::{Command, version};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 

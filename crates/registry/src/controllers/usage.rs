@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_domain::group::Group;
+use reeve_domain::group::usage::average::Averages;
+use reeve_domain::group::usage::{Order, Report, Reports, shortage};
 use reeve_domain::relocation::rebalance::Measurements;
-use reeve_domain::usage::average::Averages;
-use reeve_domain::usage::{Order, Report, Reports, shortage};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State};
 use reeve_proto::v1::{ActivityQuestion, MemberActivity};

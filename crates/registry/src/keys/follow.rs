@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use reeve_domain::Command;
-use reeve_domain::keys::{Keys, NodeReport, Order, Ring, needs};
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
+use reeve_domain::cluster::keys::{Keys, NodeReport, Order, Ring, needs};
 use reeve_storage::files;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use reeve_domain::keys::{self, Order, Provider, Ring};
-use reeve_domain::{State, version};
+use reeve_domain::State;
+use reeve_domain::cluster::keys::{self, Order, Provider, Ring};
+use reeve_domain::cluster::version;
 use reeve_storage::store::error_chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use reeve_domain::State;
-use reeve_domain::agent_record::{Statement, StatementBody};
-use reeve_domain::keys::{self, Ring, needs, rewrap};
+use reeve_domain::cluster::agent_record::{Statement, StatementBody};
+use reeve_domain::cluster::keys::{self, Ring, needs, rewrap};
 
 use super::{Error, KeyProvider, KeyRing};
 

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use reeve_domain::keys::{Provider, Ring};
+use reeve_domain::cluster::keys::{Provider, Ring};
 use reeve_storage::files;
 use sd_notify::NotifyState;
 use tracing::warn;

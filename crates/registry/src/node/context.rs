@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use reeve_domain::NodeId;
-use reeve_domain::health::AgeLimits;
+use reeve_domain::monitoring::health::AgeLimits;
 use reeve_pki::Credentials;
 
 use crate::archive::Archive;
@@ -44,7 +44,7 @@ pub struct NodeContext {
     /// The audit settings, and the audit records that wait for the store.
     pub audit_log: crate::audit_log::AuditLog,
     /// What primaries last reported about change streams.
-    pub streams: Arc<parking_lot::Mutex<reeve_domain::cdc::report::Observations>>,
+    pub streams: Arc<parking_lot::Mutex<reeve_domain::stream::cdc::report::Observations>>,
     /// Refused calls that wait for their summary.
     pub refusals: crate::policy::RefusalLog,
     /// How old what is trusted may be.

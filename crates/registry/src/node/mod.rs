@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_domain::NodeId;
-use reeve_domain::health::AgeLimits;
+use reeve_domain::monitoring::health::AgeLimits;
 use reeve_pki::{
     ClientAuth, ConnectionLimits, Credentials, ExpectedNode, Kind, Tuning, channel, connector, incoming,
     server_config,

@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use reeve_domain::Revision;
-use reeve_domain::health::DatabaseMeasurements;
-use reeve_domain::operation::Progress;
-use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
+use reeve_domain::group::liveness::{AgentLiveness, HeartbeatSample};
+use reeve_domain::machine::operation::Progress;
+use reeve_domain::monitoring::health::DatabaseMeasurements;
 use reeve_domain::values::Name;
 use reeve_domain::{Refusal, Stamp, State, TenantId};
 use serde::de::DeserializeOwned;

@@ -16,8 +16,8 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use reeve_domain::alert::{self, Alert, MarkDelivered};
 use reeve_domain::ids::AlertId;
+use reeve_domain::monitoring::alert::{self, Alert, MarkDelivered};
 use reeve_domain::{Command, Revision, State};
 use reeve_storage::http_client::{self, RequestError};
 use reeve_storage::webhook;

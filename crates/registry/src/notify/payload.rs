@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use reeve_convert::time;
 use reeve_domain::State;
-use reeve_domain::alert::Alert;
+use reeve_domain::monitoring::alert::Alert;
 use serde::Serialize;
 
 use crate::config::Alerts;

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
-use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
+use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_domain::{Revision, Stamp};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;

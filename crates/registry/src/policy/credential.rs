@@ -1,8 +1,8 @@
 //! Checks the credentials that expire, and what their holders may not do with them.
 
-use reeve_domain::access::MintToken;
-use reeve_domain::identity::{self, session, token};
-use reeve_domain::policy::{Action, Role, Scope};
+use reeve_domain::access::identity::{self, session, token};
+use reeve_domain::access::principal::MintToken;
+use reeve_domain::access::role::{Action, Role, Scope};
 use reeve_domain::{Command, State};
 use reeve_pki::{Kind, SpiffeId};
 use reeve_proto::Rpc;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::migration::migrate::Migrate;
-use reeve_domain::migration::rollout::{self, Rollout};
-use reeve_domain::migration::versions;
+use reeve_domain::schema::migration::migrate::Migrate;
+use reeve_domain::schema::migration::rollout::{self, Rollout};
+use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::options::Options;
 use reeve_domain::schema::{Channel, Migration, Push};
 use reeve_domain::{State, Tenant};

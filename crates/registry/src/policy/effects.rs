@@ -4,15 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::access_policy::{Resource, approval};
-use reeve_domain::command::Effect;
-use reeve_domain::migration::rollout::{self, Rollout};
-use reeve_domain::migration::{migrate, names, versions};
-use reeve_domain::policy::Role;
+use reeve_domain::access::policy::{Resource, approval};
+use reeve_domain::access::role::Role;
+use reeve_domain::machine::command::Effect;
 use reeve_domain::relocation::evacuation::{self, Plan};
+use reeve_domain::schema::migration::rollout::{self, Rollout};
+use reeve_domain::schema::migration::{migrate, version_names, versions};
+use reeve_domain::stream::cdc;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, State, TenantId, backup, cdc};
+use reeve_domain::{Command, State, TenantId, backup};
 use reeve_proto::Rpc;
 
 use super::actions::{self, DROP_DATA, MIGRATE_BACK, SHORTEN_WINDOW, policy_action};
@@ -158,11 +159,10 @@ impl Effects {
                 self.start_rollout(state, order);
                 let name = &order.channel;
                 self.channel = Some(name.clone());
-                let named = state
-                    .schemas
-                    .get(name)
-                    .filter(|_| !order.version.is_empty())
-                    .and_then(|channel| names::resolve(state, name, channel, &order.version).ok());
+                let named =
+                    state.schemas.get(name).filter(|_| !order.version.is_empty()).and_then(|channel| {
+                        version_names::resolve(state, name, channel, &order.version).ok()
+                    });
                 self.migrate_forward(state, named.unwrap_or_else(|| versions::newest(state, name)));
             }
             Effect::ManagesRollout(order) => self.manage_rollout(state, order),
@@ -377,7 +377,7 @@ fn selected<'a>(
 /// The tenants, also deleted ones, whose backups or WAL a store may hold, as the original or as a copy.
 fn stored_with(state: &State, store: &Name) -> BTreeSet<TenantId> {
     let holds = |name: &Name| {
-        name == store || backup::store_copy::copy_of(state, name).is_some_and(|copy| copy.name == *store)
+        name == store || backup::store::copy::copy_of(state, name).is_some_and(|copy| copy.name == *store)
     };
     let backed_up = state
         .backups

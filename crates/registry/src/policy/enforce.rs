@@ -3,13 +3,15 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use reeve_domain::access_policy::{Order, Resource, approval};
+use reeve_domain::access::policy::{Order, Resource, approval};
+use reeve_domain::access::role::Action;
+use reeve_domain::access::{database_login, identity};
+use reeve_domain::cluster::version;
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
-use reeve_domain::policy::Action;
-use reeve_domain::{
-    Command, Entry, Refusal, Stamp, State, TenantId, cdc, identity, login, maintenance, version,
-};
+use reeve_domain::stream::cdc;
+use reeve_domain::tenant::maintenance;
+use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
@@ -80,7 +82,7 @@ impl Need {
         let actions = std::iter::once(&self.action).chain(&self.destructive);
         let parts: Vec<String> = actions.map(|action| in_words(action, target)).collect();
         let mut words = parts.join(", and so to ");
-        if let Command::Login(login::Order::Create(order)) = command {
+        if let Command::Login(database_login::Order::Create(order)) = command {
             words += &match order.duration_ms.div_ceil(60_000) {
                 minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
                 minutes => format!(" for {minutes} min"),

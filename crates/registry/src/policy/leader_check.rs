@@ -5,9 +5,9 @@
 
 use std::net::SocketAddr;
 
-use reeve_domain::access_policy;
-use reeve_domain::command::Requirement;
-use reeve_domain::policy::Action;
+use reeve_domain::access::policy::approval;
+use reeve_domain::access::role::Action;
+use reeve_domain::machine::command::Requirement;
 use reeve_domain::{Actor, Command, NodeId, Refusal, State};
 use reeve_pki::SpiffeId;
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,7 @@ impl LeaderCheck {
         match &proposal.entry.actor {
             Actor::Principal(id)
                 if state.policies.are_in_force()
-                    || access_policy::approval::is_access_request(state, id, &proposal.entry.command) =>
+                    || approval::is_access_request(state, id, &proposal.entry.command) =>
             {
                 check_policies(state, id, proposal)
             }

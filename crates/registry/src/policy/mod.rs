@@ -34,7 +34,7 @@ pub use permit::{
     for_root_key, for_step,
 };
 pub use propose::{Intent, dry_run, propose, propose_with_permit};
-pub use reeve_domain::command::audit_only::{
+pub use reeve_domain::machine::command::audit_only::{
     ADMIN_RECOVER, CERTIFICATE_ISSUE, CREDENTIAL_READ, INTEGRITY_CHECK, LEADER_TRANSFER, SESSION_CANCEL,
     SNAPSHOT_KEEP, SNAPSHOT_SAVE,
 };

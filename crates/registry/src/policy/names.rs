@@ -1,7 +1,7 @@
 //! Warns of people, services and tenants that a policy names and that do not exist.
 
 use reeve_domain::State;
-use reeve_domain::policy::Role;
+use reeve_domain::access::role::Role;
 
 use super::{RoleGrant, rules};
 

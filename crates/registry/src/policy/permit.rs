@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use reeve_domain::access::Principal;
+use reeve_domain::access::principal::Principal;
+use reeve_domain::access::role::{self, Action, Decision, Role, Scope};
+use reeve_domain::cluster::version;
 use reeve_domain::ids::ApprovalId;
-use reeve_domain::operation::{self, Report};
-use reeve_domain::policy::{self, Action, Decision, Role, Scope};
-use reeve_domain::{Actor, NodeId, State, Tenant, TenantId, version};
+use reeve_domain::machine::operation::{self, Report};
+use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
 
 use tokio::time::{Duration, Instant};
 
@@ -108,8 +109,8 @@ pub fn authorize_role<'a>(
         return Err(Denied::Revoked(principal.id.clone()));
     }
     let may_request =
-        policy::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
-    if !policy::allows(principal.role, action) && !may_request {
+        role::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
+    if !role::allows(principal.role, action) && !may_request {
         return Err(Denied::WrongRole { role: principal.role, action });
     }
     Ok(RoleGrant {
@@ -195,8 +196,8 @@ impl<'a> RoleGrant<'a> {
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
         // A role may ask for access to the tenants that it may read.
-        let action = if policy::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
-        policy::decide(*role, scope, action, tenant) == Decision::Permit
+        let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
+        role::decide(*role, scope, action, tenant) == Decision::Permit
     }
 
     /// An agent sees the tenants of its group, and those for which it has an open step.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use reeve_domain::audit::Seed;
-use reeve_domain::entry::FORMAT;
-use reeve_domain::request::Key;
+use reeve_domain::machine::entry::FORMAT;
+use reeve_domain::machine::request::Key;
 use reeve_domain::{Applied, Command, Entry, Stamp, State, apply};
 use tokio::time::Instant;
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_domain::access_policy::{Order, RefusedCall};
-use reeve_domain::policy::Action;
-use reeve_domain::{Command, version};
+use reeve_domain::Command;
+use reeve_domain::access::policy::{Order, RefusedCall};
+use reeve_domain::access::role::Action;
+use reeve_domain::cluster::version;
 use reeve_pki::network;
 
 use super::{Caller, decide, propose};

@@ -5,10 +5,10 @@ use std::sync::{Arc, LazyLock};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use reeve_domain::State;
-use reeve_domain::access::Principal;
-use reeve_domain::access_policy::last_resort::is_last_resort;
+use reeve_domain::access::policy::last_resort::is_last_resort;
+use reeve_domain::access::principal::Principal;
+use reeve_domain::access::role::{Action, Role};
 use reeve_domain::digest::Hash;
-use reeve_domain::policy::{Action, Role};
 use reeve_policy::{ActionSpec, Engine, Scope, Subject};
 
 use super::Caller;

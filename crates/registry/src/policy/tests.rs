@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use reeve_domain::access::{self, MintToken};
+use reeve_domain::access::principal::{self, MintToken};
+use reeve_domain::access::role::{Action, Role, Scope, allows};
 use reeve_domain::audit::Seed;
-use reeve_domain::command::AuditOnly;
-use reeve_domain::entry::FORMAT;
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::{Action, Role, Scope, allows};
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp, State, TenantId};
 use reeve_pki::{ConnectionHandle, Peer, SpiffeId};
@@ -78,9 +78,9 @@ fn state() -> State {
     state.cluster.name = "hospital".into();
     state.cluster.id = "c1".into();
     state.policy_rev = 1;
-    state.cluster.version = reeve_domain::version::RELEASE_0_3;
+    state.cluster.version = reeve_domain::cluster::version::RELEASE_0_3;
     for role in Role::ALL {
-        access::admit(&mut state, Stamp(1), id(role), role, Scope::Fleet);
+        principal::admit(&mut state, Stamp(1), id(role), role, Scope::Fleet);
     }
     state
 }
@@ -132,11 +132,11 @@ fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_beh
         decide(state, &Caller::of(&enrolled(seconds)), Action::KnowSelf, None).is_ok()
     };
     let enrol = |state: &mut State, seconds: u64| {
-        access::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
+        principal::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
     };
     enrol(&mut state, 100);
     assert!(knows(&state, 50), "a second copy of a service lets the first one be");
-    access::revoke(&mut state, ehr).unwrap();
+    principal::revoke(&mut state, ehr).unwrap();
     assert!(!knows(&state, 50));
     enrol(&mut state, 200);
     assert!(!knows(&state, 50) && knows(&state, 200), "whoever stole it is out");
@@ -151,7 +151,7 @@ fn nobody_is_known_without_a_certificate_and_nobody_is_once_revoked() {
     assert!(matches!(decide(&state, &nobody, Action::KnowSelf, None), Err(Denied::NoIdentity)));
     let stranger = caller("spiffe://hospital/svc/stranger");
     assert!(matches!(decide(&state, &stranger, Action::KnowSelf, None), Err(Denied::Unknown(_))));
-    access::revoke(&mut state, id(Role::Service)).unwrap();
+    principal::revoke(&mut state, id(Role::Service)).unwrap();
     let gone = decide(&state, &caller(id(Role::Service)), Action::KnowSelf, None);
     assert!(matches!(gone, Err(Denied::Revoked(_))));
 }
@@ -234,7 +234,7 @@ fn what_was_revoked_on_the_way_is_turned_away_by_the_leader() {
     let before = state();
     let operator = permit(&before, Role::Operator, Action::ChangeGroup);
     let mut after = before.clone();
-    access::revoke(&mut after, id(Role::Operator)).unwrap();
+    principal::revoke(&mut after, id(Role::Operator)).unwrap();
     let refused = LeaderCheck.admit(&after, &proposal(&operator, fence()));
     assert_eq!(refused, Err(Refusal::PrincipalRevoked(id(Role::Operator).into())));
 }
@@ -243,7 +243,7 @@ fn what_was_revoked_on_the_way_is_turned_away_by_the_leader() {
 fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
     let state = state();
     let mint = |role| {
-        Command::MintToken(access::MintToken {
+        Command::MintToken(principal::MintToken {
             id: reeve_domain::ids::TokenId::parse("00000000000a").unwrap(),
             secret_hash: [1; 32],
             role,
@@ -333,7 +333,7 @@ fn a_permit_is_for_one_action_and_one_tenant() {
     let mut state = state();
     let (own, other) = (TenantId::from_random(1), TenantId::from_random(2));
     let scope = Scope::Tenants([own.clone()].into());
-    access::admit(&mut state, Stamp(2), id(Role::Service), Role::Service, scope);
+    principal::admit(&mut state, Stamp(2), id(Role::Service), Role::Service, scope);
     let service = caller(id(Role::Service));
     let permit = decide(&state, &service, Action::ReadCredential, Some(&own)).unwrap();
     assert!(leader_check::covers(&permit, &credential_read(&own)));

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use reeve_domain::access::Principal;
-use reeve_domain::access_policy::Resource;
-use reeve_domain::policy::{Action, Role};
+use reeve_domain::access::policy::Resource;
+use reeve_domain::access::principal::Principal;
+use reeve_domain::access::role::{Action, Role};
 use reeve_domain::{State, Tenant, TenantId};
 use reeve_policy::{Scope, Verdict};
 

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use reeve_domain::access::MintToken;
-use reeve_domain::command::AuditOnly;
+use reeve_domain::access::principal::MintToken;
+use reeve_domain::access::role::Role;
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::Role;
+use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::secret::Sealed;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Stamp};

@@ -1,8 +1,8 @@
 //! Reads a person's name, address and groups from the provider, and maps them to a role.
 
-use reeve_domain::identity::profile::{self, Profile};
-use reeve_domain::identity::sso::{self, Person};
-use reeve_domain::policy::Role;
+use reeve_domain::access::identity::profile::{self, Profile};
+use reeve_domain::access::identity::sso::{self, Person};
+use reeve_domain::access::role::Role;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 use unicode_normalization::UnicodeNormalization;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use reeve_domain::access::identity::session::Kind;
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::identity::session::Kind;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 use url::form_urlencoded;

@@ -4,8 +4,8 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
 use reeve_convert as convert;
-use reeve_domain::identity::provider_session::Logout;
-use reeve_domain::identity::sso;
+use reeve_domain::access::identity::provider_session::Logout;
+use reeve_domain::access::identity::sso;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ pub mod workload;
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
-use reeve_domain::identity::session::{self, Limits, Session};
+use reeve_domain::access::identity::session::{self, Limits, Session};
 use reeve_domain::ids::SessionId;
 use reeve_domain::{Stamp, State};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::State;
-use reeve_domain::identity::profile;
+use reeve_domain::access::identity::profile;
 use unicode_normalization::UnicodeNormalization;
 
 /// The principals with this id, user name, full name or address, or else those whose name has all of its words.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use reeve_domain::identity::enrollment::OidcRule;
+use reeve_domain::access::identity::enrollment::OidcRule;
 use reeve_domain::ids::TokenId;
 use reeve_storage::http_client;
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use reeve_domain::audit_store::verification;
+use reeve_domain::audit::store::verification;
 use reeve_domain::{Stamp, State};
 
 use super::metrics::add;

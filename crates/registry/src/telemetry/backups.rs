@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use prometheus_client::registry::Registry;
-use reeve_domain::backup::{Catalog, alerts, schedule, store_copy, wal_archive};
+use reeve_domain::backup::{Catalog, schedule, store, wal_archive};
+use reeve_domain::monitoring::alert_rules;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 
@@ -117,7 +118,7 @@ fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
             None => {}
         }
     }
-    for (group, ..) in alerts::failed_restores(state, now) {
+    for (group, ..) in alert_rules::backups::failed_restores(state, now) {
         groups.entry(group).or_default().failed_restores += 1;
     }
     groups
@@ -135,7 +136,7 @@ fn stored_bytes(state: &State) -> BTreeMap<Labels<1>, i64> {
 
 fn copy_lag(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {
     let rows = state.backup_stores.values().filter_map(|store| {
-        let lag = store_copy::lag(state, store, now)?;
+        let lag = store::copy::lag(state, store, now)?;
         Some((label("store", &store.name), (lag.behind_ms / 1_000) as i64))
     });
     rows.collect()

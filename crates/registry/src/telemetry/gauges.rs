@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::group::MemberStatus;
-use reeve_domain::isolation::{Rule, Severity};
-use reeve_domain::operation::Operation;
-use reeve_domain::plan::AgentLiveness;
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::machine::operation::{self, Operation};
+use reeve_domain::monitoring::alert;
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::isolation::{Rule, Severity};
 use reeve_domain::values::Name;
-use reeve_domain::{Revision, Stamp, State, alert, operation};
+use reeve_domain::{Revision, Stamp, State};
 use reeve_pki::{Certificate, Credentials};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -206,7 +207,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.streams.update(node, state);
     metrics.isolation_findings.show(findings(state));
     let unencrypted = state.groups.values().map(|group| {
-        let is_missing = reeve_domain::encryption::violation(state, group).is_some();
+        let is_missing = reeve_domain::group::encryption::violation(state, group).is_some();
         ([("group", group.name.to_string())], i64::from(is_missing))
     });
     metrics.encryption_missing.show(unencrypted.collect());
@@ -447,7 +448,7 @@ mod tests {
         for agent in ["old", "silent", "heard"] {
             reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent), false).unwrap();
         }
-        let heartbeat = |seen| reeve_domain::plan::HeartbeatSample {
+        let heartbeat = |seen| reeve_domain::group::liveness::HeartbeatSample {
             seen: Stamp(seen),
             lag_bytes: 0,
             connections: 0,

@@ -6,9 +6,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use reeve_convert::replication::status;
-use reeve_domain::group::features::{self, Feature};
-use reeve_domain::group::{failover, software, updates};
-use reeve_domain::replication::{Blocker, Cause, Decision, plan};
+use reeve_domain::group::external::features::{self, Feature};
+use reeve_domain::group::replication::{Blocker, Cause, Decision, failover, plan};
+use reeve_domain::group::updates::{self, software};
 use reeve_domain::{Stamp, State};
 use reeve_proto::v1::MemberRole;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prometheus_client::registry::Registry;
 use reeve_domain::State;
-use reeve_domain::cdc::status;
+use reeve_domain::stream::cdc::status;
 
 use super::gauge_table::GaugeTable;
 use super::metrics::add;

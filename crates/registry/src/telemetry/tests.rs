@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reeve_domain::Revision;
-use reeve_domain::alert::Kind;
+use reeve_domain::monitoring::alert::Kind;
 use reeve_local::docs;
 
 use super::{BackupFailure, Metrics, disk};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
-use reeve_domain::usage::top::By;
+use reeve_domain::monitoring::top_tenants::By;
 
 /// First pages share a ranking for this long. Agents report their load every five seconds.
 const SHARED_FOR: Duration = Duration::from_secs(2);

@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use reeve_domain::access::Principal;
-use reeve_domain::access_policy::{Resource, approval};
+use reeve_domain::access::policy::{Resource, approval};
+use reeve_domain::access::principal::Principal;
+use reeve_domain::access::role::{self, Action};
 use reeve_domain::ids::ApprovalId;
-use reeve_domain::policy::{self, Action};
-use reeve_domain::webhook::Webhook;
-use reeve_domain::webhook::delivery::Progress;
-use reeve_domain::webhook::event::Event;
+use reeve_domain::stream::webhook::Webhook;
+use reeve_domain::stream::webhook::delivery::Progress;
+use reeve_domain::stream::webhook::event::Event;
 use reeve_domain::{State, TenantId};
 use reeve_policy::{Scope, Subject, Verdict};
 
@@ -63,7 +63,7 @@ impl<'a> Audience<'a> {
 
     /// As in the list of approvals. Of one that has left State, the tenants are no longer known.
     fn sees_approval(&self, id: &ApprovalId) -> bool {
-        let allows = |action| policy::allows(self.creator.role, action);
+        let allows = |action| role::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {
             return allows(Action::ReadAccess)
                 && self.policies.as_ref().is_none_or(|scope| !scope.restricts(Action::ReadTenant.as_str()));
@@ -83,6 +83,6 @@ impl<'a> Audience<'a> {
 
     fn may(&self, action: Action, resource: &Resource) -> bool {
         let allows = |scope: &Scope| matches!(scope.decide(action.as_str(), resource), Verdict::Allowed);
-        policy::allows(self.creator.role, action) && self.policies.as_ref().is_none_or(allows)
+        role::allows(self.creator.role, action) && self.policies.as_ref().is_none_or(allows)
     }
 }

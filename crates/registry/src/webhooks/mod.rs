@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_domain::stream::webhook::delivery::{Delivery, Outcome, Progress};
+use reeve_domain::stream::webhook::{Order, Report, Spec, Webhook};
 use reeve_domain::values::Name;
-use reeve_domain::webhook::delivery::{Delivery, Outcome, Progress};
-use reeve_domain::webhook::{Order, Report, Spec, Webhook};
 use reeve_domain::{Command, Revision, State};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use reeve_convert::time;
 use reeve_domain::secret::Sealed;
-use reeve_domain::webhook::delivery::Outcome;
-use reeve_domain::webhook::event::{Data, Event};
-use reeve_domain::webhook::{self, Webhook};
+use reeve_domain::stream::webhook::delivery::Outcome;
+use reeve_domain::stream::webhook::event::{Data, Event};
+use reeve_domain::stream::webhook::{self, Webhook};
 use reeve_domain::{Revision, Stamp, State};
 use reeve_storage::webhook::{Credentials, Endpoint, Failure};
 use serde::Serialize;

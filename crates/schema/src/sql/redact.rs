@@ -71,7 +71,7 @@ fn is_printable(c: char) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::redact::Allowlist;
+    use reeve_domain::monitoring::redact::Allowlist;
 
     use super::*;
 

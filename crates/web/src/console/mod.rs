@@ -27,7 +27,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use http::request::Parts;
 use http::{HeaderValue, Method, header};
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use tonic::{Code, Status};
 
 use self::actions::{Change, Reply};

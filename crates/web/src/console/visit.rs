@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use reeve_convert::people::People;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
@@ -239,10 +239,11 @@ impl Visit {
 #[cfg(test)]
 impl Visit {
     /// A visit in English whose calls all fail.
-    pub(super) fn with_role(role: reeve_domain::policy::Role, query: &str) -> Visit {
+    pub(super) fn with_role(role: reeve_domain::access::role::Role, query: &str) -> Visit {
         let caller =
             crate::WebCaller { credential: crate::Credential::None, address: ([127, 0, 0, 1], 1).into() };
-        let allowed = Action::ALL.into_iter().filter(|action| reeve_domain::policy::allows(role, *action));
+        let allowed =
+            Action::ALL.into_iter().filter(|action| reeve_domain::access::role::allows(role, *action));
         Visit {
             address: Address {
                 language: Language::English,

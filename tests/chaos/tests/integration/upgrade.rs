@@ -19,7 +19,7 @@ use reeve_chaos::workloads::registers::Registers;
 use reeve_chaos::workloads::steady::{SteadyWorkload, create_region};
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
-use reeve_domain::version::OLDEST;
+use reeve_domain::cluster::version::OLDEST;
 use reeve_local::{Fleet, ProxyMode, until};
 use reeve_pki::KeyRequest;
 

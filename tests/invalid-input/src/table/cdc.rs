@@ -29,7 +29,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("channel", EMPTY_OR_NOT),
                     ("sink_url", NEVER),
                     ("region", EMPTY_OR_NOT),
-                    ("tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
+                    ("tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("tables[]", FieldKind::Text(is_table)),
                     // The rows of `MaskService` test the same parser.
                     ("mask.*", FieldKind::Unread),
@@ -58,9 +58,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     // `tables` cannot be combined with `add_tables` and `remove_tables`, which use the same parser.
                     ("tables", FieldKind::Unread),
                     ("tables[]", FieldKind::Unread),
-                    ("add_tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
+                    ("add_tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("add_tables[]", FieldKind::Text(is_table)),
-                    ("remove_tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
+                    ("remove_tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("remove_tables[]", FieldKind::Text(is_table)),
                     ("all_tables", FieldKind::OnlyBad(&ANY)),
                     ("clear_mask", ANY),
@@ -104,5 +104,5 @@ fn is_overlap(seconds: i64, nanos: i32) -> bool {
 }
 
 fn is_table(text: &str) -> bool {
-    reeve_domain::cdc::command::parse_tables(&[text.to_owned()]).is_ok()
+    reeve_domain::stream::cdc::command::parse_tables(&[text.to_owned()]).is_ok()
 }

@@ -1,6 +1,6 @@
 //! Table rows for the RPCs of `MaskService`.
 
-use reeve_domain::mask::copy::LIFETIME_MS_MAX;
+use reeve_domain::backup::mask::copy::LIFETIME_MS_MAX;
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Table rows for the replication RPCs.
 
-use reeve_domain::agent_record::NUMBER_MAX;
+use reeve_domain::cluster::agent_record::NUMBER_MAX;
 use serde_json::json;
 
 use super::*;

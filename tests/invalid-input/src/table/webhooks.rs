@@ -1,6 +1,6 @@
 //! Table rows for the RPCs of `WebhookService`.
 
-use reeve_domain::allowed_hosts::{RULES_MAX, parse_rule};
+use reeve_domain::stream::allowed_hosts::{RULES_MAX, parse_rule};
 use reeve_domain::values::Name;
 use serde_json::json;
 

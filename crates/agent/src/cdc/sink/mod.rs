@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use reeve_database::Error;
 use reeve_database::cdc::envelope::{Origin, Payload};
-use reeve_domain::allowed_hosts::AllowedHosts;
+use reeve_domain::stream::allowed_hosts::AllowedHosts;
 use reeve_proto::v1::StreamOrder;
 use reeve_storage::webhook::{self, Credentials, Endpoint};
 use url::Url;

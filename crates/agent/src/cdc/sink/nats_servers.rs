@@ -7,7 +7,7 @@ use async_nats::{Client, ConnectError, ConnectErrorKind, ConnectOptions, Event};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use reeve_database::cdc::APPLICATION_NAME;
-use reeve_domain::allowed_hosts::Destination;
+use reeve_domain::stream::allowed_hosts::Destination;
 use reeve_proto::v1::SinkCredentials;
 use reeve_storage::sink_tls::Tls;
 use reeve_storage::webhook::resolve;

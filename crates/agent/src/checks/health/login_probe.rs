@@ -6,7 +6,7 @@ use std::time::Duration;
 use reeve_database::Error;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_domain::TenantId;
-use reeve_domain::health::Cause;
+use reeve_domain::tenant::readiness::Cause;
 use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 

@@ -78,7 +78,7 @@ fn recent_failures(
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::health::Cause;
+    use reeve_domain::tenant::readiness::Cause;
 
     use super::*;
 

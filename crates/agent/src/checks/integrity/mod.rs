@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_domain::TenantId;
-use reeve_domain::integrity::SERVER;
+use reeve_domain::group::integrity::SERVER;
 use reeve_host::integrity::check;
 use reeve_host::{Host, disk};
 use reeve_proto::v1;

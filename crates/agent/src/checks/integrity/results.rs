@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reeve_convert::time::duration;
-use reeve_domain::integrity::SERVER;
+use reeve_domain::group::integrity::SERVER;
 use reeve_host::integrity::Outcome;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use reeve_domain::TenantId;
-use reeve_domain::isolation::ObservedFinding;
+use reeve_domain::tenant::isolation::ObservedFinding;
 use tokio::time::Instant;
 
 use super::RoundResult;
@@ -81,7 +81,7 @@ mod tests {
     use std::time::Duration;
 
     use reeve_database::isolation::found;
-    use reeve_domain::isolation::{CheckCoverage, Rule};
+    use reeve_domain::tenant::isolation::{CheckCoverage, Rule};
 
     use super::*;
 

@@ -17,8 +17,8 @@ use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_database::isolation::{AllowedObjects, CheckTarget, found};
 use reeve_domain::TenantId;
-use reeve_domain::health::check_schedule;
-use reeve_domain::isolation::{CheckCoverage, NOBODYS, OPEN_MAX, ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{CheckCoverage, NOBODYS, OPEN_MAX, ObservedFinding, Rule};
+use reeve_domain::tenant::readiness::check_schedule;
 use reeve_host::round_robin::RoundRobin;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -315,7 +315,7 @@ impl IsolationSchedule {
         const TIMES: u32 = 3;
         let times = self.failures.entry(tenant.clone()).or_default();
         *times += 1;
-        let subject = reeve_domain::isolation::inside(tenant, "could not be checked");
+        let subject = reeve_domain::tenant::isolation::inside(tenant, "could not be checked");
         (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
     }
 

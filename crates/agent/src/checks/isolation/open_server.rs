@@ -9,7 +9,7 @@ use reeve_database::isolation::found;
 use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use tokio::time::Instant;
 

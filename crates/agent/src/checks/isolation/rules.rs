@@ -6,7 +6,7 @@ use reeve_database::isolation::streams::Registered;
 use reeve_database::isolation::{AllowedObjects, CheckTarget, begin, database, logins, shared_catalogs};
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{NotChecked, ObservedFinding, not_checked_with};
+use reeve_domain::tenant::isolation::{NotChecked, ObservedFinding, not_checked_with};
 
 use crate::hosting::Hosting;
 
@@ -40,7 +40,7 @@ pub fn not_checked(hosting: &Hosting) -> Vec<NotChecked> {
 
 fn has_capability(server: &Server, name: &str) -> bool {
     match name {
-        reeve_domain::isolation::SEES_TLS => server.sees_tls(),
+        reeve_domain::tenant::isolation::SEES_TLS => server.sees_tls(),
         _ => server.capabilities().names().iter().any(|has| has == name),
     }
 }

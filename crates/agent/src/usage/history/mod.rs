@@ -140,7 +140,7 @@ fn now() -> Stamp {
 mod tests {
     use std::fs;
 
-    use reeve_domain::usage::history::interval_of;
+    use reeve_domain::monitoring::history::interval_of;
 
     use super::ring::tests::{at, sample, tenant};
     use super::*;

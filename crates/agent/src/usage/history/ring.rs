@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_database::usage::Sample;
-use reeve_domain::usage::Load;
-use reeve_domain::usage::history::{INTERVALS, Point, interval_of, window};
+use reeve_domain::group::usage::Load;
+use reeve_domain::monitoring::history::{INTERVALS, Point, interval_of, window};
 use reeve_domain::{Stamp, TenantId};
 
 /// Whose points they are. `None`: all tenants of the member together.
@@ -117,7 +117,7 @@ impl Ring {
 #[cfg(test)]
 pub(super) mod tests {
     use reeve_database::usage::load::Database;
-    use reeve_domain::usage::history::INTERVAL_MS;
+    use reeve_domain::monitoring::history::INTERVAL_MS;
 
     use super::*;
 

@@ -28,7 +28,7 @@ use reeve_database::provision::CANARY;
 use reeve_database::scram::verifier;
 use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::Host;
 use reeve_host::isolation::{check, plans};
 use reeve_host::members::standbys::STANDBY;

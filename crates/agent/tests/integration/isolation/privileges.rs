@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use reeve_agent::checks::isolation::rules::check_tenant;
 use reeve_database::provision::CANARY;
 use reeve_database::scram::random_password;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use sqlx::{AssertSqlSafe, Connection};
 
 use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, allowed};

@@ -1,6 +1,6 @@
 //! Violations of rules F1 to F13, each with the SQL that causes it and the SQL that undoes it.
 
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 
 /// One violation: its database and SQL, the expected finding and its tenant, and the SQL that undoes it.
 pub struct Seed {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_domain::version::RELEASE_0_3;
+use reeve_domain::cluster::version::RELEASE_0_3;
 
 use self::view::{Plan, Staying};
 use super::move_plan::Planner;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use reeve_domain::backup::wal_archive::wal_key_of;
-use reeve_domain::keys::Ring;
+use reeve_domain::cluster::keys::Ring;
 use reeve_storage::backup::clock::Check;
 use reeve_storage::backup::pgbackrest::config::{self, Bucket, Credentials};
 use reeve_storage::backup::pgbackrest::info::Info;

@@ -1,7 +1,7 @@
 //! The text that a query declares to the registry, for approvers and the audit log.
 
 use reeve_domain::digest;
-use reeve_domain::redact::Allowlist;
+use reeve_domain::monitoring::redact::Allowlist;
 use reeve_schema::lexer::{Class, Lexer};
 
 /// The registry accepts 32 KiB, and a character has up to four bytes.

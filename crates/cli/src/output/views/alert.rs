@@ -94,7 +94,7 @@ impl Alert {
     }
 
     fn handler(&self) -> String {
-        let by = reeve_domain::identity::profile::short_id(&self.acknowledged_by);
+        let by = reeve_domain::access::identity::profile::short_id(&self.acknowledged_by);
         match (by.is_empty(), self.note.is_empty()) {
             (true, _) => "none".to_owned(),
             (false, true) => by.to_owned(),

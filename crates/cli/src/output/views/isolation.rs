@@ -1,7 +1,7 @@
 //! Output for isolation findings, scans, and the time of each instance's last isolation check.
 
 use reeve_client::v1;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use serde::Serialize;
 
 use crate::output::{

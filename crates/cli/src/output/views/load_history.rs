@@ -3,7 +3,7 @@
 use reeve_client::v1;
 use reeve_convert::history as convert;
 use reeve_domain::Stamp;
-use reeve_domain::usage::history::{self, Metric};
+use reeve_domain::monitoring::history::{self, Metric};
 use serde::Serialize;
 
 use crate::output::{Page, Show, ago_ms, bytes, col, lines, plain, table, time, to_the_second, wrap};
@@ -143,8 +143,8 @@ impl Show for LoadHistory {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::usage::Load;
-    use reeve_domain::usage::history::INTERVAL_MS;
+    use reeve_domain::group::usage::Load;
+    use reeve_domain::monitoring::history::INTERVAL_MS;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Output for a group's replication: roles, lag, failover settings and history.
 
 use reeve_client::v1::{self, MemberRole, ReplicationPhase};
-use reeve_domain::replication::{LEASE_MS, Lsn};
+use reeve_domain::group::replication::{LEASE_MS, Lsn};
 use serde::Serialize;
 
 use super::group::{Group, Member};

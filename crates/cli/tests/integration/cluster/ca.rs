@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::{Role, WhoAmIRequest};
 use reeve_client::{Credentials, IdentityFiles, KeyRequest, Selector, join};
-use reeve_domain::version::{RELEASE_0_1, Versions};
+use reeve_domain::cluster::version::{RELEASE_0_1, Versions};
 use reeve_local::{Fleet, until};
 use reeve_pki::{JoinToken, bundle};
 use serde_json::Value;

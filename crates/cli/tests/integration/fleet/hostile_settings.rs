@@ -1,7 +1,7 @@
 //! Everything that Reeve does works in a group whose settings are as hostile as they can be.
 
 use anyhow::{Result, ensure};
-use reeve_domain::group::protected::protection;
+use reeve_domain::group::config::protected::protection;
 use reeve_local::{Fleet, until};
 
 use super::cdc::Sink;

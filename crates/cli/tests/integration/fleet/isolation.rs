@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::Operation;
 use reeve_client::v1::operation::State;
-use reeve_domain::isolation::Rule;
+use reeve_domain::tenant::isolation::Rule;
 use reeve_local::{Builder, Fleet, Postgres, until};
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};

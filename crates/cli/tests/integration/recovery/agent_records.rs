@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use reeve_client::{Access, v1};
 use reeve_convert::signed_record::{RecordExport, read};
-use reeve_domain::agent_record::StatementBody;
+use reeve_domain::cluster::agent_record::StatementBody;
 use reeve_domain::tenant::Status;
 use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use reeve_domain::version::Versions;
+use reeve_domain::cluster::version::Versions;
 use reeve_local::{free_ports, registry_program, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -16,10 +16,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::BootstrapCluster;
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
-use reeve_domain::request::Key;
+use reeve_domain::machine::entry::FORMAT;
+use reeve_domain::machine::request::Key;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Name;
 use reeve_domain::{
@@ -247,12 +247,12 @@ impl Cluster {
     }
 
     pub(super) async fn put_on_the_roll(&mut self, id: u64) {
-        use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
+        use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken};
         let token = reeve_domain::ids::TokenId::parse(&format!("{id:012x}")).unwrap();
         let mint = Command::MintToken(MintToken {
             id: token.clone(),
             secret_hash: [1; 32],
-            role: reeve_domain::policy::Role::Node,
+            role: reeve_domain::access::role::Role::Node,
             name: name("node"),
             region: None,
             group: None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
 use openraft::{EntryPayload, Membership};
-use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
+use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken};
 use reeve_domain::ids::TokenId;
 use reeve_domain::{Answer, Command, NodeId};
 
@@ -65,7 +65,7 @@ pub async fn join(world: &SimCluster) {
     let mint = Command::MintToken(MintToken {
         id: id.clone(),
         secret_hash: [1; 32],
-        role: reeve_domain::policy::Role::Node,
+        role: reeve_domain::access::role::Role::Node,
         name: name("node"),
         region: None,
         group: None,

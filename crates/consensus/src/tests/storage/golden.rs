@@ -13,8 +13,8 @@ use openraft::raft::{
 };
 use openraft::storage::RaftLogStorage;
 use openraft::{BasicNode, EntryPayload, Membership, RaftLogReader};
-use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
+use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::{Actor, Answer, Command, Refusal, Revision, Stamp, State};
 use reeve_storage::envelope::EnvelopeKey;
 

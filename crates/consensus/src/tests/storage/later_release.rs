@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
 use reeve_domain::audit::Seed;
-use reeve_domain::version::RaiseVersion;
+use reeve_domain::cluster::version::RaiseVersion;
 use reeve_domain::{Actor, Command, State, Versions};
 use reeve_storage::envelope::EnvelopeKey;
 use serde::Serialize;

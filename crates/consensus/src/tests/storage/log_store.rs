@@ -213,7 +213,7 @@ async fn a_command_of_a_later_format_stops_the_node() {
         StateMachine::begin(snapshots.best(None), snapshots, SharedState::new(), Arc::new(NoopSink), fatal)
             .unwrap();
     let mut later = reeve_domain::Entry {
-        format: reeve_domain::entry::FORMAT,
+        format: reeve_domain::machine::entry::FORMAT,
         stamp: Stamp(1),
         actor: Actor::Pilot,
         principal_rev: 0,

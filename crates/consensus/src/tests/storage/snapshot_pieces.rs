@@ -3,9 +3,10 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
 
-use reeve_domain::restore::{ConflictCause, RestoreConflict};
+use reeve_domain::cluster::registry_restore::{ConflictCause, RestoreConflict};
+use reeve_domain::cluster::version;
 use reeve_domain::tenant::Setting;
-use reeve_domain::{Revision, State, Tenant, version};
+use reeve_domain::{Revision, State, Tenant};
 use reeve_storage::envelope::EnvelopeKey;
 use serde_bytes::ByteBuf;
 

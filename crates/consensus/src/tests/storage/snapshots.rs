@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
-use reeve_domain::{Revision, State, version};
+use reeve_domain::cluster::version;
+use reeve_domain::{Revision, State};
 use reeve_storage::files::open_to_others;
 
 use super::log_store::{NoopSink, open, panicking, walk};

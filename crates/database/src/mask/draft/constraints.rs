@@ -2,7 +2,7 @@
 //!
 //! It ignores any other form. Such a constraint is still reported as not checked.
 
-use reeve_domain::mask::rules::Decimal;
+use reeve_domain::backup::mask::rules::Decimal;
 
 /// The lowest and the highest value allowed. A strict bound is moved inwards by one unit of the last of `decimals`
 /// decimal places.

@@ -9,7 +9,7 @@ mod suggest;
 
 use std::fmt::Write;
 
-use reeve_domain::mask::rules::Rule;
+use reeve_domain::backup::mask::rules::Rule;
 use reeve_schema::Layout;
 
 use self::relations::Relations;

@@ -1,6 +1,6 @@
 //! Guesses from the name of a column or a table what it holds.
 
-use reeve_domain::mask::rules::Fake;
+use reeve_domain::backup::mask::rules::Fake;
 
 /// The first entry that shares a word with the name wins.
 #[rustfmt::skip]

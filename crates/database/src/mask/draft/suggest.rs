@@ -1,6 +1,6 @@
 //! Suggests the rule for one column, with what the user should review about it.
 
-use reeve_domain::mask::rules::{Decimal, Fake, Noise, Rule};
+use reeve_domain::backup::mask::rules::{Decimal, Fake, Noise, Rule};
 
 use super::constraints;
 use super::names::Name;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
-use reeve_domain::group::protected::ABOUT_PG_CRON;
+use reeve_domain::group::config::protected::ABOUT_PG_CRON;
 use reeve_schema::{Action, Extension, Migration, Setup};
 use sqlx::PgConnection;
 

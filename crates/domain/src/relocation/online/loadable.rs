@@ -1,13 +1,13 @@
 //! What a move's target would refuse to load, so that the source's agent can look for it before the dump.
 
-use crate::group::features::{self, Feature};
+use crate::cluster::version::RELEASE_0_3;
+use crate::group::external::features::{self, Feature};
 use crate::ids::TenantId;
-use crate::operation::{Goal, Operation, Task, supports};
-use crate::relocation::relocate::Move;
+use crate::machine::operation::{Goal, Operation, Task, supports};
+use crate::machine::state::State;
+use crate::relocation::move_tenant::Move;
 use crate::schema;
-use crate::state::State;
 use crate::values::Name;
-use crate::version::RELEASE_0_3;
 
 /// An agent's list of extensions is cut at this length, so a list that long proves nothing.
 const EXTENSIONS_MAX: usize = 200;

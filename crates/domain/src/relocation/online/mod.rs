@@ -22,8 +22,8 @@ use self::plan::Plan;
 use self::switch::{Closed, Hold};
 use crate::backup::take::Take;
 use crate::ids::{OperationId, Stamp};
-use crate::operation::{Goal, Operation, Task};
-use crate::refusal::Refusal;
+use crate::machine::operation::{Goal, Operation, Task};
+use crate::machine::refusal::Refusal;
 use crate::values::Name;
 
 /// How long a switch waits for open transactions, unless the request says otherwise.

@@ -2,9 +2,9 @@
 
 use super::switch;
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{self, Executor, Goal, Kind, Operation, Priority, Status, StepState};
-use crate::refusal::Refusal;
-use crate::state::State;
+use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Priority, Status, StepState};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
 
 /// Whether a move leaves its tenant's database to the operations that [`runs_beside`] names: while it follows, after its
 /// switch, and while its undo waits only for the target.

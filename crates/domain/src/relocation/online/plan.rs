@@ -3,16 +3,18 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Online, Options, SwitchMode};
-use crate::cdc::readiness;
-use crate::group::features::{self, Feature};
+use crate::cluster::version::RELEASE_0_3;
+use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
-use crate::operation::task::{self, NewTask, Next, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, Task, supports};
-use crate::refusal::Refusal;
-use crate::relocation::relocate;
-use crate::state::{Change, State};
+use crate::machine::operation::task::{self, NewTask, Next, Workflow};
+use crate::machine::operation::{
+    Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, Task, supports,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::move_tenant;
+use crate::stream::cdc::readiness;
 use crate::values::Name;
-use crate::version::RELEASE_0_3;
 
 /// The reason of a move whose expected pause is beyond its limit.
 pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
@@ -107,7 +109,7 @@ pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option
 /// The state of a new move. Its plan is set if the registry knows already that it is offline.
 pub(crate) fn begin(
     state: &State,
-    order: &relocate::Start,
+    order: &move_tenant::Start,
     options: Options,
     from: &Name,
     to: &Name,
@@ -130,11 +132,11 @@ pub(crate) fn start(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: relocate::Start,
+    order: move_tenant::Start,
 ) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     let from = tenant.placement.group.clone();
-    let to = relocate::choose_target(state, tenant, order.to.as_ref())?;
+    let to = move_tenant::choose_target(state, tenant, order.to.as_ref())?;
     let online = begin(state, &order, order.options.unwrap_or_default(), &from, &to)?;
     let new = NewTask {
         id: order.operation,

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Phase, switch};
+use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;
-use crate::operation::{Goal, Operation};
-use crate::plan::AgentLiveness;
-use crate::state::State;
+use crate::machine::operation::{Goal, Operation};
+use crate::machine::state::State;
 use crate::values::Name;
 
 /// A hold ends when its agent has not renewed it for so long.

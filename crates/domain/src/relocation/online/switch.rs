@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{SwitchMode, neighbours};
 use crate::group::MemberStatus;
 use crate::ids::{Epoch, OperationId, Stamp, TenantId};
-use crate::operation::task::Next;
-use crate::operation::{self, Direction, Goal, Operation, Status, StepAssignee, StepState};
-use crate::refusal::Refusal;
-use crate::state::{Change, State};
+use crate::machine::operation::task::Next;
+use crate::machine::operation::{self, Direction, Goal, Operation, Status, StepAssignee, StepState};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
 use crate::values::Name;
 
 /// The reason of a move whose source changed its primary after it was closed. Agents use it for other gaps.

@@ -2,14 +2,14 @@
 
 use super::search::{self, Usage};
 use crate::group::Group;
+use crate::group::usage::Reports;
+use crate::group::usage::average::Averages;
+use crate::group::usage::disk::{Disk, Purpose};
 use crate::ids::Stamp;
-use crate::operation::Task;
+use crate::machine::operation::Task;
+use crate::machine::state::State;
 use crate::relocation::evacuation;
-use crate::state::State;
 use crate::tenant::Tenant;
-use crate::usage::Reports;
-use crate::usage::average::Averages;
-use crate::usage::disk::{Disk, Purpose};
 use crate::values::Name;
 
 /// Load that was watched for a shorter time is no reason for a move.

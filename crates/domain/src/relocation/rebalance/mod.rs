@@ -11,10 +11,10 @@ pub use self::figures::{Measurements, SETTLED_MS};
 use self::rules::Rules;
 use self::search::{Limits, Measure, Uneven, Usage};
 use crate::group::Group;
+use crate::group::usage::size_text;
 use crate::ids::{Stamp, TenantId};
-use crate::state::State;
+use crate::machine::state::State;
 use crate::tenant::Tenant;
-use crate::usage::size_text;
 use crate::values::Name;
 
 /// What is to be evened out.

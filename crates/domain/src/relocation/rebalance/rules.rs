@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::Request;
 use crate::backup::store;
 use crate::group::Group;
+use crate::group::integrity::guard;
 use crate::ids::{Stamp, TenantId};
-use crate::integrity::guard;
-use crate::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTED};
+use crate::machine::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTED};
+use crate::machine::state::State;
+use crate::relocation::move_tenant;
 use crate::relocation::online::plan;
-use crate::relocation::relocate;
-use crate::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -58,7 +58,7 @@ impl<'a> Rules<'a> {
             return Err(format!("tenant {} is left out", tenant.slug));
         }
         store::require(self.state, tenant).map_err(|refusal| refusal.to_string())?;
-        relocate::check_target(self.state, tenant, to)
+        move_tenant::check_target(self.state, tenant, to)
     }
 
     fn tenant_obstacle(&self, tenant: &Tenant) -> Option<String> {

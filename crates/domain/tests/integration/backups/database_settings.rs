@@ -2,15 +2,16 @@
 
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{self, deleted};
+use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
-use reeve_domain::operation::Status;
-use reeve_domain::relocation::relocate;
+use reeve_domain::machine::operation::Status;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::schema::settings::{Settings, check_schema, check_table};
 use reeve_domain::schema::{Push, allows_large_objects};
 use reeve_domain::tenant::Create;
 use reeve_domain::tenant::database_settings::{CAPABILITY, SettingError, check};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, OperationId, version};
+use reeve_domain::{Command, OperationId};
 
 use super::fixture::*;
 use crate::fixture::schema::push_of;
@@ -92,7 +93,7 @@ fn settings_follow_the_tenant_but_not_to_an_old_agent() {
     world.up("vn-2", true);
     announce(&mut world, "vn-2");
     let moved = world.start(|operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             accept_differences: false,

@@ -1,7 +1,7 @@
 //! The final backup of a deleted tenant, and undeleting it.
 
 use reeve_domain::backup::{self, deleted};
-use reeve_domain::operation::{Goal, Status};
+use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::tenant::Status::{Active, Deleting, Suspended};
 use reeve_domain::{Command, Stamp};
 

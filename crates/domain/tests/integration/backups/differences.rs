@@ -1,10 +1,10 @@
 //! Accepting differences between a loaded database and its source.
 
-use reeve_domain::backup::restore::{Point, Replace};
-use reeve_domain::backup::{self, differences};
+use reeve_domain::backup::restore::{Point, Replace, differences};
+use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
-use reeve_domain::operation::{Outcome, Status, StepResult, Task};
-use reeve_domain::{Command, OperationId, version};
+use reeve_domain::machine::operation::{Outcome, Status, StepResult, Task};
+use reeve_domain::{Command, OperationId, backup};
 
 use super::fixture::*;
 use crate::fixture::{TestCluster, name};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use reeve_domain::backup::policy::Update;
 use reeve_domain::backup::schedule;
-use reeve_domain::operation::{Goal, Kind};
+use reeve_domain::machine::operation::{Goal, Kind};
 use reeve_domain::{Stamp, Tenant, TenantId};
 
 use super::fixture::*;

@@ -1,11 +1,13 @@
 //! Erasing a deleted tenant, and its receipt.
 
-use reeve_domain::backup::{self, give_up, store};
-use reeve_domain::erasure::erase;
-use reeve_domain::erasure::receipt::{self, Fate};
-use reeve_domain::operation::{Goal, Status};
-use reeve_domain::restore::RevisionBump;
-use reeve_domain::{Command, OperationId, Refusal, Stamp, version};
+use reeve_domain::backup::deleted::give_up;
+use reeve_domain::backup::{self, store};
+use reeve_domain::cluster::registry_restore::RevisionBump;
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::tenant::erasure::erase;
+use reeve_domain::tenant::erasure::receipt::{self, Fate};
+use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use super::fixture::*;
 use super::wal_archive::{archiving, report, send};

@@ -1,14 +1,14 @@
 //! Drains and recoveries that the registry runs, and tenants that are given up.
 
 use reeve_domain::backup::Command as Backup;
-use reeve_domain::backup::give_up::GiveUp;
+use reeve_domain::backup::deleted::give_up::GiveUp;
+use reeve_domain::group::replication::commands::{Action, Manage};
 use reeve_domain::group::{self, ReportMember};
-use reeve_domain::operation::{Goal, Outcome, Status};
+use reeve_domain::machine::operation::{Goal, Outcome, Status};
 use reeve_domain::relocation::evacuation::{
     self, Advance, Cancel, Evacuation, Method, NOT_IN_ARCHIVE, Plan, Progress, Recovery, Start,
 };
 use reeve_domain::relocation::whole_server;
-use reeve_domain::replication::commands::{Action, Manage};
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
 use super::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, tenant};
@@ -130,7 +130,7 @@ fn drains_lead_to_an_external_group_and_back_across_a_handover() {
         announce(&mut world, agent);
     }
     let ca = |world: &TestCluster| {
-        let resolution = reeve_domain::resolve::of(&world.state, &world.state.tenants[&tenant(2)]);
+        let resolution = reeve_domain::tenant::resolve::of(&world.state, &world.state.tenants[&tenant(2)]);
         assert!(resolution.serves());
         resolution.trust.pem(&world.state).to_owned()
     };
@@ -275,7 +275,7 @@ fn a_time_must_be_in_the_archive_and_after_a_tenant_came() {
         let end = world.now;
         world.now += 2 * HOUR;
         let mut older = world.state.clone();
-        older.cluster.version = reeve_domain::version::RELEASE_0_2;
+        older.cluster.version = reeve_domain::cluster::version::RELEASE_0_2;
         let newest = std::mem::replace(&mut world.state, older);
         let late = recovery(method, Some(end + HOUR));
         assert_refused(start(&mut world, late.clone(), &[]), "not in the WAL archive");

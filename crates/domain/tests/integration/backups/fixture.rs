@@ -5,13 +5,14 @@ use reeve_domain::backup::restore::{Loaded, Point, Replace, Undo};
 use reeve_domain::backup::take::{Create, Taken};
 use reeve_domain::backup::{self, Catalog, policy, schedule, store, verify};
 use reeve_domain::group::ReportMember;
-use reeve_domain::health::AgeLimits;
-use reeve_domain::operation::{Direction, Goal, Outcome, Report, Status, StepAssignee, StepResult};
-use reeve_domain::plan::alerts::{AlertInputs, evaluate};
+use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status, StepAssignee, StepResult};
+use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::relocation::online::{self, plan::Plan};
 use reeve_domain::tenant::Delete;
 use reeve_domain::tenant::counts::TenantCounts;
-use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId, alert};
+use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name, sealed};
 
@@ -43,7 +44,7 @@ pub fn announce(world: &mut TestCluster, agent: &str) {
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     let goals = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     facts.steps = goals.map(|goal| goal.as_str().to_owned()).collect();
-    facts.steps.insert(backup::store_check::CAPABILITY.to_owned());
+    facts.steps.insert(backup::store::check::CAPABILITY.to_owned());
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
@@ -198,7 +199,7 @@ impl TestCluster {
     ) -> Result<OperationId, Refusal> {
         let confirm = backup::deleted::slug_of(&self.state, &tenant(number))?.to_string();
         self.start(|operation| {
-            backup::Command::Remove(backup::remove::Start {
+            backup::Command::Remove(backup::retention::remove::Start {
                 tenant: tenant(number),
                 operation,
                 backup: backup.clone(),

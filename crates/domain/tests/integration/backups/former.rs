@@ -1,10 +1,12 @@
 //! Restoring a deleted or undeleted tenant to a time before its deletion.
 
-use reeve_domain::backup::restore::CloneTenant;
-use reeve_domain::backup::{self, Kind, deleted, give_up, window};
-use reeve_domain::operation::{Goal, Status};
+use reeve_domain::backup::deleted::{self, give_up};
+use reeve_domain::backup::restore::{CloneTenant, window};
+use reeve_domain::backup::{self, Kind};
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, OperationId, Refusal, Stamp, version};
+use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use super::fixture::*;
 use super::wal_archive::{archiving, at, report, send};

@@ -1,15 +1,14 @@
 //! The values for the golden files of backups.
 
-use reeve_domain::backup::give_up;
+use reeve_domain::backup::deleted::{self, give_up};
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
+use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
-use reeve_domain::backup::{
-    Command as Backup, deleted, expire, export, policy, remove, store, store_check, store_copy, take, verify,
-};
+use reeve_domain::backup::{Command as Backup, export, policy, store, take, verify};
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::operation::{Goal, Outcome, StepResult};
+use reeve_domain::machine::operation::{Goal, Outcome, StepResult};
 use reeve_domain::relocation::online::switch::SetHold;
-use reeve_domain::relocation::{evacuation, move_back, relocate};
+use reeve_domain::relocation::{evacuation, move_back, move_tenant};
 use reeve_domain::tenant::Delete;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
@@ -57,8 +56,8 @@ fn wal_report() -> Backup {
 }
 
 fn archives_copied() -> Backup {
-    Backup::ReportStoreCopy(store_copy::Report {
-        round: store_copy::Round::Archives { folders: ["vn-1.1.0".to_owned()].into(), as_of: Stamp(100) },
+    Backup::ReportStoreCopy(store::copy::Report {
+        round: store::copy::Round::Archives { folders: ["vn-1.1.0".to_owned()].into(), as_of: Stamp(100) },
         ..copied("vn-1", "far", &[], &[])
     })
 }
@@ -70,7 +69,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let backup = BackupId::of(&operation());
     let mut world = cluster();
     let checked =
-        store_check::Report { agent: name("vn-1"), check: "1-1".into(), outcome: Default::default() };
+        store::check::Report { agent: name("vn-1"), check: "1-1".into(), outcome: Default::default() };
     let orders = [
         ("Backup.AddStore", bucket()),
         ("Backup.CheckStore", Backup::CheckStore(copy("far", "vn", "vn"))),
@@ -113,7 +112,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.Erase",
-            Backup::Erase(reeve_domain::erasure::erase::Start {
+            Backup::Erase(reeve_domain::tenant::erasure::erase::Start {
                 tenant: tenant(),
                 operation: operation(),
                 confirm: confirm(),
@@ -180,7 +179,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.Export", Backup::Export(export::Start { tenant: tenant(), operation: operation() })),
         (
             "Backup.Move",
-            Backup::Move(relocate::Start {
+            Backup::Move(move_tenant::Start {
                 options: None,
                 measured_bytes: None,
                 tenant: tenant(),

@@ -1,14 +1,15 @@
 //! Copies of copies, exports and streams count for a tenant's residency and erasure.
 
+use reeve_domain::backup::mask::rules::{Rule, TableRule};
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{Command as Backup, export};
+use reeve_domain::cluster::version;
 use reeve_domain::compliance::Outcome;
-use reeve_domain::erasure::receipt::{self, Entry, Fate};
-use reeve_domain::lineage::{Family, Lineage};
-use reeve_domain::mask::rules::{Rule, TableRule};
-use reeve_domain::operation::Status;
+use reeve_domain::machine::operation::Status;
+use reeve_domain::tenant::erasure::receipt::{self, Entry, Fate};
+use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::values::Slug;
-use reeve_domain::{OperationId, Stamp, TenantId, audit, version};
+use reeve_domain::{OperationId, Stamp, TenantId, audit};
 
 use super::erase::{delete, run};
 use super::fixture::*;

@@ -1,11 +1,12 @@
 //! Which operations run together, where a backup runs, and how long its step may take.
 
 use reeve_domain::backup::restore::Point;
-use reeve_domain::operation::{
-    Direction, Outcome, PREEMPTED, Progress, SHARED_PER_SERVER, Scan, Status, StepAssignee,
+use reeve_domain::group::replication::Transition;
+use reeve_domain::machine::operation::plan::{OperationDecision, decide_next};
+use reeve_domain::machine::operation::{
+    Direction, Outcome, PREEMPTED, Progress, SHARED_PER_SERVER, Status, StepAssignee,
 };
-use reeve_domain::plan::operations::{OperationDecision, decide_next};
-use reeve_domain::replication::Transition;
+use reeve_domain::tenant::isolation::Scan;
 use reeve_domain::{Command, OperationId, Stamp};
 
 use super::fixture::*;

@@ -1,15 +1,17 @@
 //! Masked copies and exports, and copies that expire.
 
+use reeve_domain::backup::mask;
+use reeve_domain::backup::mask::copy::{self, ExpireCopy, MakeCopy, SetExpiry};
+use reeve_domain::backup::mask::rules::{Fake, Rule, Rules, TableRule};
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::backup::{Command as Backup, export, schedule};
+use reeve_domain::cluster::keys::{envelopes, rewrap};
+use reeve_domain::cluster::{registry_restore, version};
 use reeve_domain::group::ReportMember;
-use reeve_domain::keys::{envelopes, rewrap};
-use reeve_domain::mask::copy::{self, ExpireCopy, MakeCopy, SetExpiry};
-use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
-use reeve_domain::operation::{Goal, Status};
+use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, OperationId, Refusal, Stamp, mask, restore, version};
+use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use super::fixture::*;
 use super::wal_archive;
@@ -231,7 +233,7 @@ fn a_restored_registry_deletes_no_copy() {
     let mut world = able_to_mask();
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     world.finish(&world.operation(7));
-    let order = restore::Restore {
+    let order = registry_restore::Restore {
         cluster_id: "c-2".into(),
         api_address: "127.0.0.1:8400".into(),
         peer_address: "127.0.0.1:8401".into(),
@@ -242,7 +244,7 @@ fn a_restored_registry_deletes_no_copy() {
         audit_keys: Default::default(),
         seed: [9; 16],
     };
-    restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
+    registry_restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
     assert_eq!(world.state.masks.copies[&tenant(7)].expires, None);
 }
 

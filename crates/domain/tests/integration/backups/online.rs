@@ -2,25 +2,27 @@
 
 use reeve_domain::backup::restore::Import;
 use reeve_domain::backup::{self, schedule};
-use reeve_domain::credential::NextCredential;
+use reeve_domain::cluster::registry_restore;
 use reeve_domain::group::config::{SettingState, SettingStatus};
 use reeve_domain::group::external::ExternalGroup;
+use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::policy::Edit;
-use reeve_domain::group::window::Window;
+use reeve_domain::group::updates::window::Window;
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::health::AgeLimits;
-use reeve_domain::operation::{
-    Direction, Goal, Kind, Outcome, Progress, Report, Rotate, Status, StepAssignee, StepResult, StepState,
+use reeve_domain::machine::operation::{
+    self, Direction, Goal, Kind, Outcome, Progress, Report, Status, StepAssignee, StepResult, StepState,
 };
-use reeve_domain::plan::alerts::{AlertInputs, evaluate};
-use reeve_domain::plan::{AgentLiveness, operations};
+use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::relocation::online::plan::{self, Plan};
 use reeve_domain::relocation::online::switch::{self, SetHold};
 use reeve_domain::relocation::online::{self, MoveProgress, Options, Phase, SwitchMode};
-use reeve_domain::relocation::{evacuation, move_back, relocate};
+use reeve_domain::relocation::{evacuation, move_back, move_tenant};
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::credential::{NextCredential, Rotate};
+use reeve_domain::tenant::{self as tenants, resolve};
 use reeve_domain::{Actor, Applied, BackupId, Command, Event, OperationId, Refusal, Resolution, Stamp};
-use reeve_domain::{alert, resolve, restore, tenant as tenants};
 
 use super::fixture::{DAY, HOUR, LOADED_VERSION, SLOT_LSN, VERIFIER, assert_refused, tenant};
 use super::wal_archive::archiving;
@@ -38,8 +40,8 @@ const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC }
 pub const EVERY_OPTION: Options =
     Options { max_pause_ms: Some(60_000), transaction_wait_ms: Some(500), online_only: true, ..MANUAL };
 
-pub fn order(operation: OperationId, options: Options) -> relocate::Start {
-    relocate::Start {
+pub fn order(operation: OperationId, options: Options) -> move_tenant::Start {
+    move_tenant::Start {
         tenant: tenant(1),
         operation,
         to: Some(name("vn-2")),
@@ -178,7 +180,7 @@ fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) 
 /// One round of the leader's controller. Returns its last change.
 fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
     let mut last = None;
-    for timeout in operations::plan(&world.state, liveness, Stamp(world.now)) {
+    for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
         last = Some(world.say_as(Actor::Pilot, Command::TimeoutStep(timeout)));
     }
     last
@@ -289,7 +291,7 @@ fn a_limit_refuses_an_offline_move_of_unknown_length() {
     let mut world = archiving();
     let options = Options { offline: true, max_pause_ms: Some(HOUR), ..AUTOMATIC };
     let unmeasured = |operation| {
-        backup::Command::Move(relocate::Start { measured_bytes: None, ..order(operation, options) })
+        backup::Command::Move(move_tenant::Start { measured_bytes: None, ..order(operation, options) })
     };
     assert_refused(world.start(unmeasured), "not known");
     let both = Options { offline: true, ..MANUAL };
@@ -589,7 +591,7 @@ fn a_suspension_carries_over_and_a_leaked_password_gets_advice() {
         },
         leaked: true,
         grace_ms: 60_000,
-        turn: reeve_domain::operation::SchedulingOptions { queue: true, ..Default::default() },
+        turn: reeve_domain::machine::operation::SchedulingOptions { queue: true, ..Default::default() },
     };
     let advice = format!("reeve op cancel {id}");
     assert_refused(world.say(Command::RotateCredential(leaked)).outcome, &advice);
@@ -605,7 +607,7 @@ fn a_restored_registry_ends_the_hold_and_fences_the_agent() {
     let (mut world, id) = following(AUTOMATIC);
     let hold = hold_order(&world, &id, true);
     set_hold(&mut world, &id, true);
-    let order = restore::Restore {
+    let order = registry_restore::Restore {
         cluster_id: "c-2".into(),
         api_address: "127.0.0.1:8400".into(),
         peer_address: "127.0.0.1:8401".into(),
@@ -616,7 +618,7 @@ fn a_restored_registry_ends_the_hold_and_fences_the_agent() {
         audit_keys: Default::default(),
         seed: [9; 16],
     };
-    restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
+    registry_restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
     assert!(world.op(&id).has_ended() && !resolution(&world).is_switching());
     assert_refused(switch::followed(&world.state, &hold), "is not open");
 }

@@ -2,11 +2,11 @@
 
 use reeve_domain::backup;
 use reeve_domain::group::admission::{self, VersionCache};
-use reeve_domain::health;
-use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
-use reeve_domain::operation::{Goal, Status};
-use reeve_domain::relocation::relocate;
-use reeve_domain::usage::history::marks;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::monitoring::health;
+use reeve_domain::monitoring::history::marks;
+use reeve_domain::relocation::move_tenant;
+use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
 use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use super::fixture::{HOUR, assert_refused, tenant};
@@ -15,7 +15,7 @@ use crate::fixture::{TestCluster, name};
 
 fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),
@@ -54,7 +54,8 @@ fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
             subject: format!("{NOBODYS}database {database}"),
             detail: String::new(),
         };
-        reeve_domain::isolation::delta(&world.state, &name(agent), vec![found], &Default::default()).is_some()
+        reeve_domain::tenant::isolation::delta(&world.state, &name(agent), vec![found], &Default::default())
+            .is_some()
     };
     assert!(!is_orphan(&world, "vn-1", &kept));
     assert!(is_orphan(&world, "vn-2", &kept));

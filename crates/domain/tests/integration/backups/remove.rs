@@ -1,9 +1,10 @@
 //! Removing one backup.
 
 use reeve_domain::backup::restore::Point;
-use reeve_domain::backup::{self, remove};
-use reeve_domain::operation::{Goal, Status};
-use reeve_domain::{Command, version};
+use reeve_domain::backup::retention::remove;
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::{Command, backup};
 
 use super::fixture::*;
 use crate::fixture::name;
@@ -62,5 +63,5 @@ fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() 
 
     // The tenant's key is still there, so an empty folder is not the store.
     let store = world.state.backup_stores.keys().next().unwrap().clone();
-    assert!(reeve_domain::erasure::erase::has_backups(&world.state, &store));
+    assert!(reeve_domain::tenant::erasure::erase::has_backups(&world.state, &store));
 }

@@ -1,9 +1,10 @@
 //! Restoring in place, undoing that, restoring into a new tenant, and recovering from a lost group.
 
 use reeve_domain::backup::restore::{CloneTenant, Import, KEPT_MAX, Point, Recover, Replace};
-use reeve_domain::backup::{self, DAMAGED, expire};
-use reeve_domain::operation::{Goal, Outcome, Status};
-use reeve_domain::restore::{Restore, restore};
+use reeve_domain::backup::retention::expire;
+use reeve_domain::backup::{self, DAMAGED};
+use reeve_domain::cluster::registry_restore::{Restore, restore};
+use reeve_domain::machine::operation::{Goal, Outcome, Status};
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, OperationId, Refusal, Stamp, tenant};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::alert::Kind as Alert;
 use reeve_domain::backup::policy::{self, Update};
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::{self, DAMAGED, Policy, retention, schedule};
-use reeve_domain::operation::{Goal, Kind, Outcome, Status};
+use reeve_domain::machine::operation::{Goal, Kind, Outcome, Status};
+use reeve_domain::monitoring::alert::Kind as Alert;
 use reeve_domain::{BackupId, Stamp};
 
 use super::fixture::*;

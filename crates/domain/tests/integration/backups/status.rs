@@ -1,11 +1,11 @@
 //! What is recorded of drills, restores and the load before a deletion.
 
-use reeve_domain::alert::Kind::{RestoreDrillFailed, RestoreFailed};
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::verify::Load;
-use reeve_domain::operation::{Goal, Status};
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::monitoring::alert::Kind::{RestoreDrillFailed, RestoreFailed};
 use reeve_domain::tenant::Status::Active;
-use reeve_domain::version;
 
 use super::fixture::*;
 use crate::fixture::TestCluster;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::alert::Kind;
-use reeve_domain::backup::store_check::{self, Outcome, Verdict};
-use reeve_domain::backup::store_copy::{self, LAG_MAX_MS, Lag, Report, Round};
+use reeve_domain::backup::store::check::{Outcome, Verdict};
+use reeve_domain::backup::store::copy::{LAG_MAX_MS, Lag, Report, Round};
 use reeve_domain::backup::{Command, store, wal_archive};
-use reeve_domain::operation::{self, Goal, StepResult};
+use reeve_domain::machine::operation::{self, Goal, StepResult};
+use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::{BackupId, OperationId, Stamp};
 
 use super::fixture::*;
@@ -27,8 +27,8 @@ pub fn copied(agent: &str, store: &str, copied: &[&BackupId], lost: &[&BackupId]
     }
 }
 
-pub fn answer(world: &TestCluster, agent: &str, seen: &[&str]) -> store_check::Report {
-    store_check::Report {
+pub fn answer(world: &TestCluster, agent: &str, seen: &[&str]) -> store::check::Report {
+    store::check::Report {
         agent: name(agent),
         check: world.state.store_checks.values().next().unwrap().id.clone(),
         outcome: Outcome { seen: seen.iter().map(|member| name(member)).collect(), ..Default::default() },
@@ -42,7 +42,7 @@ fn verdicts(world: &TestCluster, heard: &[&str]) -> Vec<Verdict> {
 }
 
 fn is_asked(world: &TestCluster, agent: &str) -> bool {
-    store_check::open_to(&world.state, &name(agent), Stamp(world.now)).count() > 0
+    store::check::open_to(&world.state, &name(agent), Stamp(world.now)).count() > 0
 }
 
 /// Groups vn-1 and vn-2, the store `wal`, and its copy `far`.
@@ -53,12 +53,12 @@ fn with_copy() -> TestCluster {
 }
 
 fn lag(world: &TestCluster) -> Lag {
-    store_copy::lag(&world.state, &world.state.backup_stores[&name("far")], Stamp(world.now)).unwrap()
+    store::copy::lag(&world.state, &world.state.backup_stores[&name("far")], Stamp(world.now)).unwrap()
 }
 
 /// The backups and the number of archives that an agent should copy.
 fn work(world: &TestCluster, agent: &str) -> (Vec<BackupId>, usize) {
-    let orders = store_copy::orders(&world.state, &name(agent), Stamp(world.now));
+    let orders = store::copy::orders(&world.state, &name(agent), Stamp(world.now));
     let backups = orders.iter().flat_map(|order| &order.backups);
     (
         backups.map(|backup| backup.at.id.clone()).collect(),
@@ -75,7 +75,7 @@ fn archive(world: &mut TestCluster, group: &str) -> Report {
 }
 
 fn say(world: &mut TestCluster, report: Report) {
-    assert!(store_copy::is_news(&world.state, &report));
+    assert!(store::copy::is_news(&world.state, &report));
     world.backup(Command::ReportStoreCopy(report)).unwrap();
 }
 
@@ -115,7 +115,7 @@ fn a_member_that_is_old_silent_or_late_is_not_checked() {
     world.now += 20_000;
     assert!(shown(&world, &["vn-2"]).contains("Pending"));
     assert!(shown(&world, &[]).contains("NotChecked(\"its agent sends no heartbeats"));
-    world.now += store_check::TIMEOUT_MS;
+    world.now += store::check::TIMEOUT_MS;
     world.backup(Command::ReportStoreCheck(answer(&world, "vn-2", &[]))).unwrap();
     assert!(shown(&world, &["vn-2"]).contains("NotChecked(\"its agent did not answer"));
 }
@@ -172,7 +172,7 @@ fn each_group_copies_its_own_and_the_first_also_those_of_a_fenced_one() {
     assert_eq!(work(&world, "vn-2"), (vec![], 1));
     assert_eq!(work(&world, "eu-1"), (vec![], 0));
     let needs_key =
-        |world: &TestCluster, agent| store_copy::needs_key(&world.state, &name(agent), &tenant(1));
+        |world: &TestCluster, agent| store::copy::needs_key(&world.state, &name(agent), &tenant(1));
     assert!(needs_key(&world, "vn-1") && !needs_key(&world, "vn-2"));
     say(&mut world, copied("vn-2", "far", &[&older], &[]));
     assert_eq!(lag(&world).pending_backups, 2, "it is not that agent's");
@@ -198,7 +198,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
     assert_eq!((alerts(&world), lag(&world).behind_ms), (false, 0));
 
     let idle = copied("vn-1", "far", &[], &[]);
-    assert!(!store_copy::is_news(&world.state, &idle));
+    assert!(!store::copy::is_news(&world.state, &idle));
     let error = Some("it is full".to_owned());
     say(&mut world, Report { error, ..idle.clone() });
     assert!(alerts(&world));
@@ -207,7 +207,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
     let round = archive(&mut world, "vn-2");
     assert_eq!(lag(&world).pending_archives, 1);
     say(&mut world, round.clone());
-    assert!(!store_copy::is_news(&world.state, &round) && !alerts(&world));
+    assert!(!store::copy::is_news(&world.state, &round) && !alerts(&world));
     world.now += LAG_MAX_MS + 1_000;
     assert!(alerts(&world), "its primary has stopped copying");
 

@@ -1,8 +1,8 @@
 //! Adding and removing stores, and which one a backup goes to.
 
-use reeve_domain::alert::Kind;
 use reeve_domain::backup::{self, Command, store};
-use reeve_domain::operation::{Goal, Outcome};
+use reeve_domain::machine::operation::{Goal, Outcome};
+use reeve_domain::monitoring::alert::Kind;
 
 use super::fixture::*;
 use crate::fixture::name;

@@ -2,13 +2,14 @@
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::retention::{self, KeptAs};
-use reeve_domain::group::software::{self, Software};
+use reeve_domain::group::updates::software::{self, Software};
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::operation::{Goal, Kind, Status};
+use reeve_domain::machine::operation::{Goal, Kind, Status};
+use reeve_domain::monitoring::alert;
 use reeve_domain::relocation::evacuation::{self, Evacuation, Method, Plan, Progress};
 use reeve_domain::relocation::upgrade::Upgrade;
-use reeve_domain::relocation::{move_back, relocate};
-use reeve_domain::{BackupId, Command, OperationId, Refusal, Stamp, alert};
+use reeve_domain::relocation::{move_back, move_tenant};
+use reeve_domain::{BackupId, Command, OperationId, Refusal, Stamp};
 
 use super::evacuation::advance;
 use super::fixture::{DAY, assert_refused, tenant};
@@ -107,7 +108,7 @@ fn a_cordoned_group_gets_no_new_or_moved_tenant() {
     world.create(40, "hue", "vn", None).outcome.unwrap();
     assert_eq!(group_of(&world, 40), "vn-1");
     let moved = world.start(|operation| {
-        Backup::Move(relocate::Start {
+        Backup::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

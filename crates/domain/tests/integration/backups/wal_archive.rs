@@ -1,10 +1,10 @@
 //! WAL archives: what primaries report, the window that follows, and its alerts.
 
-use reeve_domain::alert::Kind;
-use reeve_domain::backup::restore::{Point, Recover, Source};
+use reeve_domain::backup::restore::{Point, Recover, Source, window};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, REFRESH_MS, Range, Report};
-use reeve_domain::backup::{self, store, window};
-use reeve_domain::operation::Task;
+use reeve_domain::backup::{self, store};
+use reeve_domain::machine::operation::Task;
+use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::{Command, OperationId, Stamp};
 
 use super::fixture::{DAY, HOUR, announce, assert_refused, cluster, folder_store, tenant};
@@ -78,7 +78,7 @@ fn only_times_in_the_window_are_accepted() {
 
     let is_open = |world: &TestCluster| {
         let tenant = world.state.find_tenant("cho-ray").unwrap();
-        reeve_domain::backup::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
+        reeve_domain::backup::restore::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
     };
     world.say(crate::tenants::silence::command(&["vn-1"], &[]));
     assert!(!is_open(&world), "a silent primary's window ends in the present");

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::access::{JoinKind, NodeAddresses, RedeemToken};
+use reeve_domain::access::principal::{JoinKind, NodeAddresses, RedeemToken};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::version::plan::{Reason, VersionDecision, plan};
+use reeve_domain::cluster::version::{self, RaiseVersion};
 use reeve_domain::ids::TokenId;
-use reeve_domain::plan::cluster_version::{Reason, VersionDecision, plan};
-use reeve_domain::policy::Role;
 use reeve_domain::tenant::Update;
-use reeve_domain::version::{self, RaiseVersion};
 use reeve_domain::{Actor, Applied, Command, NodeId, Refusal, Versions, apply};
 
 use crate::fixture::config::configure;
@@ -170,5 +170,5 @@ fn this_program_knows_every_command_and_layout_that_it_has() {
     assert!(known.holds(8) && !known.holds(7));
     assert!(version::reads_entry(known, version::entry_format(known.max)));
     assert!(!version::reads_entry(known, u16::MAX));
-    assert_eq!(version::entry_format(known.max), reeve_domain::entry::FORMAT);
+    assert_eq!(version::entry_format(known.max), reeve_domain::machine::entry::FORMAT);
 }

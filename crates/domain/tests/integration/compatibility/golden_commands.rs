@@ -2,29 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken, Validity};
-use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
+use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken, Validity};
+use reeve_domain::access::role::Role;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::{AuditOnly, BootstrapCluster as Founding};
-use reeve_domain::credential::{Acknowledge, CredentialRead, NextCredential, Slot};
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster as Founding;
+use reeve_domain::cluster::version::{self, RaiseVersion};
 use reeve_domain::group::config::SettingState;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{Advance, Durability, Lsn, Transition};
 use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
-use reeve_domain::health::{Cause, ReadinessChange, ReportReadiness};
 use reeve_domain::ids::{AlertId, FindingId, TokenId};
-use reeve_domain::isolation::{ObservedFinding, ReportFindings, Rule};
-use reeve_domain::operation::{
-    Cancel, Direction, Limits, Outcome, Priority, Report, Retry, Rotate, Scan, SchedulingOptions,
-    SetAllowlist, SetLimits, StartOperation, Timeout,
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::machine::entry::FORMAT;
+use reeve_domain::machine::operation::{
+    Cancel, Direction, Limits, Outcome, Priority, Report, Retry, SchedulingOptions, SetLimits,
+    StartOperation, Timeout,
 };
-use reeve_domain::policy::Role;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{Advance, Durability, Lsn, Transition};
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
+use reeve_domain::monitoring::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
 use reeve_domain::schema::{Migration, Push, Support};
+use reeve_domain::tenant::allowlist::SetAllowlist;
+use reeve_domain::tenant::credential::{Acknowledge, CredentialRead, NextCredential, Rotate, Slot};
+use reeve_domain::tenant::isolation::{ObservedFinding, ReportFindings, Rule, Scan};
+use reeve_domain::tenant::readiness::{Cause, ReadinessChange, ReportReadiness};
 use reeve_domain::tenant::{Create, Delete, Setting, Update};
 use reeve_domain::values::{Cidr, Claim};
-use reeve_domain::version::{self, RaiseVersion};
 use reeve_domain::{
     Actor, Command, Entry, Epoch, NodeId, OperationId, RequestId, Revision, Stamp, TenantId, Versions,
 };
@@ -543,7 +545,7 @@ fn variants() -> Vec<String> {
     [
         of::<Command>("Command"),
         of::<Actor>("Actor"),
-        of::<reeve_domain::access::JoinKind>("Expect"),
+        of::<reeve_domain::access::principal::JoinKind>("Expect"),
         of::<Claim>("Claim"),
         of::<Direction>("Direction"),
         of::<Outcome>("Outcome"),
@@ -555,29 +557,29 @@ fn variants() -> Vec<String> {
         of::<reeve_domain::Answer>("Answer"),
         of::<reeve_domain::Event>("Event"),
         of::<reeve_domain::Refusal>("Refusal"),
-        of::<reeve_domain::operation::Goal>("Goal"),
-        of::<reeve_domain::operation::Kind>("Kind"),
-        of::<reeve_domain::operation::Status>("operation::Status"),
-        of::<reeve_domain::operation::StepState>("StepState"),
-        of::<reeve_domain::operation::StepAssignee>("Addressee"),
-        of::<reeve_domain::operation::Wait>("Wait"),
+        of::<reeve_domain::machine::operation::Goal>("Goal"),
+        of::<reeve_domain::machine::operation::Kind>("Kind"),
+        of::<reeve_domain::machine::operation::Status>("operation::Status"),
+        of::<reeve_domain::machine::operation::StepState>("StepState"),
+        of::<reeve_domain::machine::operation::StepAssignee>("Addressee"),
+        of::<reeve_domain::machine::operation::Wait>("Wait"),
         of::<reeve_domain::group::MemberStatus>("MemberStatus"),
-        of::<reeve_domain::policy::Scope>("Scope"),
+        of::<reeve_domain::access::role::Scope>("Scope"),
         of::<reeve_domain::tenant::AccessMode>("AccessMode"),
         of::<Slot>("Slot"),
         of::<reeve_domain::tenant::Status>("tenant::Status"),
         of::<Rule>("Rule"),
-        of::<reeve_domain::operation::DesiredChange>("Wanted"),
+        of::<reeve_domain::machine::operation::DesiredChange>("Wanted"),
         of::<Priority>("Priority"),
         of::<Cause>("Cause"),
         of::<Transition>("Transition"),
         of::<reeve_domain::backup::Command>("backup::Command"),
-        of::<reeve_domain::operation::Task>("Task"),
-        of::<reeve_domain::operation::StepResult>("StepResult"),
+        of::<reeve_domain::machine::operation::Task>("Task"),
+        of::<reeve_domain::machine::operation::StepResult>("StepResult"),
         of::<Action>("replication::Action"),
         of::<Durability>("Durability"),
-        of::<reeve_domain::replication::Cause>("replication::Cause"),
-        of::<reeve_domain::replication::Phase>("Phase"),
+        of::<reeve_domain::group::replication::Cause>("replication::Cause"),
+        of::<reeve_domain::group::replication::Phase>("Phase"),
     ]
     .concat()
 }

@@ -1,19 +1,18 @@
 //! Golden bytes of State, results and events: one file for each variant, and a State with every field.
 
-use reeve_domain::access::{JoinKind, NodeAddresses, RedeemToken, RedeemedToken};
-use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts};
-use reeve_domain::credential::{CredentialRead, NextCredential, Slot};
+use reeve_domain::access::principal::{JoinKind, NodeAddresses, RedeemToken, RedeemedToken};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::registry_restore::RevisionBump;
+use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::{Endpoint, Region};
-use reeve_domain::health::{Cause, ReadinessChange, ReportReadiness, Unready};
 use reeve_domain::ids::{AlertId, FindingId, PlacementNumber, RolloutId, TokenId};
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::operation::{
-    Limits, Outcome, Priority, Rotate, Scan, SchedulingOptions, SetAllowlist, SetLimits,
-};
-use reeve_domain::policy::Role;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::restore::RevisionBump;
+use reeve_domain::machine::operation::{Limits, Outcome, Priority, SchedulingOptions, SetLimits};
+use reeve_domain::monitoring::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts};
 use reeve_domain::tenant::Status;
+use reeve_domain::tenant::allowlist::SetAllowlist;
+use reeve_domain::tenant::credential::{CredentialRead, NextCredential, Rotate, Slot};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule, Scan};
+use reeve_domain::tenant::readiness::{Cause, ReadinessChange, ReportReadiness, Unready};
 use reeve_domain::values::{Cidr, Claim, Slug};
 use reeve_domain::{
     Actor, Answer, Command, Epoch, Event, NodeId, OperationId, Refusal, Resolution, Revision, Stamp, State,
@@ -288,7 +287,7 @@ fn a_state_with_schemas_is_read_as_it_was_written() {
 
 #[test]
 fn a_state_with_certificate_expiries_is_read_as_it_was_written() {
-    let validity = reeve_domain::access::Validity { issued: Stamp(1_000), expires: Stamp(2_000) };
+    let validity = reeve_domain::access::principal::Validity { issued: Stamp(1_000), expires: Stamp(2_000) };
     let mut state = State::default();
     state.certificates.insert(fixture::ADMIN.to_owned(), validity);
     gold::check("state.v9/certificates", &state);

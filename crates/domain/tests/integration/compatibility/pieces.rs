@@ -1,6 +1,6 @@
 //! A State that was split into pieces is reassembled exactly, or not at all.
 
-use reeve_domain::state::pieces::{self, StateAssembler};
+use reeve_domain::machine::state::pieces::{self, StateAssembler};
 use reeve_domain::{Command, Stamp, State, apply};
 
 use crate::fixture::{self, TestCluster};
@@ -47,7 +47,7 @@ fn many() -> State {
         world.ask(&format!("r-{number}"), 1, Command::CreateTenant(order));
     }
     let mut state = world.state;
-    let key = |number: u64| reeve_domain::request::Key {
+    let key = |number: u64| reeve_domain::machine::request::Key {
         id: reeve_domain::RequestId::parse(&format!("r-{}", number * 37 % 200)).unwrap(),
         hash: [1; 32],
     };

@@ -7,7 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::{Command, Entry, Refusal, State, Versions, apply, digest, version};
+use reeve_domain::cluster::version;
+use reeve_domain::{Command, Entry, Refusal, State, Versions, apply, digest};
 
 use crate::full_log;
 use crate::gold;

@@ -2,7 +2,7 @@
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::evacuation;
 
 use crate::backups::fixture::{DAY, add_store, announce};

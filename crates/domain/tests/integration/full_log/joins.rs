@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
-use reeve_domain::command::BootstrapCluster;
+use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
+use reeve_domain::cluster::version::RaiseVersion;
 use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::Role;
-use reeve_domain::version::RaiseVersion;
 use reeve_domain::{Actor, Command, NodeId, Versions};
 
 use super::tenant;

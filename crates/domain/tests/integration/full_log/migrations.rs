@@ -1,9 +1,9 @@
 //! The part of that log in which a rollout is started and aborted.
 
 use reeve_domain::Command;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::rollout::Action;
-use reeve_domain::operation::Outcome;
+use reeve_domain::machine::operation::Outcome;
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::rollout::Action;
 
 use crate::backups::fixture::announce;
 use crate::fixture::schema::{push_of, upload};

@@ -5,17 +5,17 @@ mod joins;
 mod migrations;
 mod standbys;
 
-use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
-use reeve_domain::credential::{self, CredentialRead, NextCredential, Slot};
-use reeve_domain::health::{Cause, ReadinessChange, ReportReadiness};
 use reeve_domain::ids::AlertId;
-use reeve_domain::isolation::{ObservedFinding as Finding, ReportFindings, Rule};
-use reeve_domain::operation::{
-    Limits, Outcome, Priority, Report, Retry, Rotate, Scan, SchedulingOptions, SetAllowlist, SetLimits,
-    StartOperation,
+use reeve_domain::machine::operation::{
+    Limits, Outcome, Priority, Report, Retry, SchedulingOptions, SetLimits, StartOperation,
 };
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
+use reeve_domain::monitoring::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
 use reeve_domain::schema::{Push, UNUSED_KEEP_MS};
+use reeve_domain::tenant::allowlist::SetAllowlist;
+use reeve_domain::tenant::credential::{self, CredentialRead, NextCredential, Rotate, Slot};
+use reeve_domain::tenant::isolation::{ObservedFinding as Finding, ReportFindings, Rule, Scan};
+use reeve_domain::tenant::readiness::{Cause, ReadinessChange, ReportReadiness};
 use reeve_domain::tenant::{Create, Delete, Update};
 use reeve_domain::values::{Cidr, Slug};
 use reeve_domain::{Actor, Command, Entry, Epoch, OperationId, RequestId, Revision, TenantId};

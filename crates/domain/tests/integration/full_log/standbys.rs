@@ -1,8 +1,9 @@
 //! The part of that log in which a group gets standbys and a new primary.
 
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{Lsn, Transition};
-use reeve_domain::{Actor, Command, version};
+use reeve_domain::cluster::version;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{Lsn, Transition};
+use reeve_domain::{Actor, Command};
 
 use crate::fixture::standbys::{confirm_admission, elect, every_edit, manage, set_policy};
 use crate::fixture::{TestCluster, name};

@@ -1,10 +1,10 @@
 //! When drift checks run, and what is kept of their results.
 
-use reeve_domain::alert::Kind;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::drift::{Checked, Request, Start};
-use reeve_domain::operation::{Outcome, StepResult};
-use reeve_domain::plan::migrations::{drift_checks, overdue_drift_checks};
+use reeve_domain::machine::operation::{Outcome, StepResult};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::drift::{Checked, Request, Start};
+use reeve_domain::schema::migration::plan::{drift_checks, overdue_drift_checks};
 use reeve_domain::{Actor, Command, OperationId, Stamp};
 
 use super::fixture::*;

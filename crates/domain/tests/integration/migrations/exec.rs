@@ -1,12 +1,12 @@
 //! Channels whose migrations are code: their templates, versions and rollouts.
 
 use reeve_domain::ids::RolloutId;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::migrate::{self, LockLimits};
-use reeve_domain::migration::rollout::{Action, Budget, Exec, NO_RUNNER, Start, Status};
-use reeve_domain::migration::template::{Build, Template};
-use reeve_domain::migration::versions::for_onboarding;
-use reeve_domain::operation::{self, Goal, Outcome, Report};
+use reeve_domain::machine::operation::{self, Goal, Outcome, Report};
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::build_template::{Build, Template};
+use reeve_domain::schema::migration::migrate::{self, LockLimits};
+use reeve_domain::schema::migration::rollout::{Action, Budget, Exec, NO_RUNNER, Start, Status};
+use reeve_domain::schema::migration::versions::for_onboarding;
 use reeve_domain::{Applied, Command, OperationId, TenantId};
 
 use super::fixture::*;

@@ -1,18 +1,19 @@
 //! A cluster with a pushed channel, and the moves of its controller and its agents.
 
 use reeve_domain::group::ReportMember;
-use reeve_domain::health::AgeLimits;
 use reeve_domain::ids::RolloutId;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::migrate::{Changed, LockLimits};
-use reeve_domain::migration::rollout::{
+use reeve_domain::machine::operation::{Outcome, Report, StepResult};
+use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::migrate::{Changed, LockLimits};
+use reeve_domain::schema::migration::plan::{Decision, plan};
+use reeve_domain::schema::migration::rollout::{
     self, Action, Advance, Budget, Canary, Manage, Move, Rollout, Selection, Start,
 };
-use reeve_domain::operation::{Outcome, Report, StepResult};
-use reeve_domain::plan::alerts::{AlertInputs, evaluate};
-use reeve_domain::plan::migrations::{Decision, plan};
 use reeve_domain::tenant::counts::TenantCounts;
-use reeve_domain::{Actor, Applied, Command, OperationId, Stamp, TenantId, alert};
+use reeve_domain::{Actor, Applied, Command, OperationId, Stamp, TenantId};
 
 use crate::fixture::schema::push_of;
 use crate::fixture::{TestCluster, name};

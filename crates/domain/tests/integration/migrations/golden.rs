@@ -1,9 +1,11 @@
 //! The values for the golden files of migrations.
 
-use reeve_domain::migration::migrate::{self, LockLimits, Repair};
-use reeve_domain::migration::rollout::{Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule};
-use reeve_domain::migration::{Order, change_channel, drift};
-use reeve_domain::operation::SchedulingOptions;
+use reeve_domain::machine::operation::SchedulingOptions;
+use reeve_domain::schema::migration::migrate::{self, LockLimits, Repair};
+use reeve_domain::schema::migration::rollout::{
+    Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule,
+};
+use reeve_domain::schema::migration::{Order, change_channel, drift};
 use reeve_domain::{Command, OperationId};
 
 use super::drift::{found, start_check};

@@ -1,11 +1,12 @@
 //! Histories that change: repairs, baselines, dumps that grow, gaps, and tenants that change their channel.
 
-use reeve_domain::migration::migrate::{self, Changed, LockLimits, Migrate};
-use reeve_domain::migration::rollout::Action;
-use reeve_domain::migration::{Order, change_channel};
-use reeve_domain::operation::{SchedulingOptions, StepResult};
+use reeve_domain::cluster::version;
+use reeve_domain::machine::operation::{SchedulingOptions, StepResult};
+use reeve_domain::schema::migration::migrate::{self, Changed, LockLimits, Migrate};
+use reeve_domain::schema::migration::rollout::Action;
+use reeve_domain::schema::migration::{Order, change_channel};
 use reeve_domain::schema::{Baseline, CAPABILITY, Channel, Migration, Push};
-use reeve_domain::{Command, Refusal, version};
+use reeve_domain::{Command, Refusal};
 
 use super::fixture::*;
 use crate::backups::fixture::assert_refused;
@@ -210,7 +211,8 @@ fn versions_beyond_a_gap_are_kept_and_never_rolled_back() {
     let id = rollout.id.clone();
     start(&mut world, rollout).outcome.unwrap();
     assert_eq!(world.state.migrations.rollouts[&id].members[&tenant(1)].from, 7);
-    let abort = reeve_domain::migration::rollout::Manage { rollout: "late".into(), action: Action::Abort };
+    let abort =
+        reeve_domain::schema::migration::rollout::Manage { rollout: "late".into(), action: Action::Abort };
     world.say(Command::Migration(Order::ManageRollout(abort))).outcome.unwrap();
 
     migrate(&mut world, "5").unwrap();

@@ -2,11 +2,11 @@
 
 use reeve_domain::Command;
 use reeve_domain::ids::RolloutId;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::rollout::{Action, Start};
-use reeve_domain::migration::trial::{Load, TryImport, TryPush};
-use reeve_domain::migration::versions::for_new_tenants;
 use reeve_domain::schema::Push;
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::rollout::{Action, Start};
+use reeve_domain::schema::migration::trial::{Load, TryImport, TryPush};
+use reeve_domain::schema::migration::versions::for_new_tenants;
 use reeve_domain::schema::options::Options;
 
 use super::fixture::*;

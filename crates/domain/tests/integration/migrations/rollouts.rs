@@ -1,10 +1,12 @@
 //! How a rollout divides its tenants, what it waits for, and when it pauses.
 
-use reeve_domain::alert::Kind;
 use reeve_domain::ids::RolloutId;
-use reeve_domain::migration::rollout::{Action, Budget, Canary, Move, Selection, Start, Status, WaveRule};
-use reeve_domain::migration::versions;
-use reeve_domain::plan::migrations::{Decision, Reason};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::schema::migration::plan::{Decision, Reason};
+use reeve_domain::schema::migration::rollout::{
+    Action, Budget, Canary, Move, Selection, Start, Status, WaveRule,
+};
+use reeve_domain::schema::migration::versions;
 use reeve_domain::{OperationId, Refusal};
 
 use super::fixture::*;

@@ -1,7 +1,8 @@
 //! Finished operations move from State to the archive, oldest first.
 
-use reeve_domain::operation::{Outcome, Priority, Scan, SchedulingOptions};
-use reeve_domain::state::ENDED_MAX;
+use reeve_domain::machine::operation::{Outcome, Priority, SchedulingOptions};
+use reeve_domain::machine::state::ENDED_MAX;
+use reeve_domain::tenant::isolation::Scan;
 use reeve_domain::{Applied, Command, Event, OperationId, TenantId};
 
 use crate::fixture::TestCluster;

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::access::JoinKind;
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::Role;
 use reeve_domain::audit::decode;
-use reeve_domain::credential::{CredentialRead, NextCredential, Slot};
-use reeve_domain::operation::{
-    Goal, Limits, Outcome, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, Rotate, Scan, SchedulingOptions,
-    SetLimits, StartOperation, Status,
+use reeve_domain::cluster::registry_restore::{Restore, restore};
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::machine::operation::plan::{OperationDecision, decide_next, orders_for};
+use reeve_domain::machine::operation::{
+    Goal, Limits, Outcome, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, SchedulingOptions, SetLimits,
+    StartOperation, Status, plan_queue,
 };
-use reeve_domain::plan::operations::{OperationDecision, decide_next, orders_for};
-use reeve_domain::plan::{AgentLiveness, queue};
-use reeve_domain::policy::Role;
-use reeve_domain::restore::{Restore, restore};
+use reeve_domain::tenant::credential::{CredentialRead, NextCredential, Rotate, Slot};
+use reeve_domain::tenant::isolation::Scan;
 use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, TenantId};
 
 use crate::fixture::{self, TestCluster, name};
@@ -431,7 +432,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     assert_eq!(waits_for(&world, 13), "the queue: region vn is at its limit of running operations");
 
     let plan = |world: &TestCluster, agents: &[&str]| {
-        queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
+        plan_queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
     };
     assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "they are at work");
     assert_eq!(plan(&world, &[]), [], "nobody would do it");
@@ -470,7 +471,7 @@ fn the_pilot_begins_no_more_than_the_region_may_bear() {
         scan(&mut world, serial, tenant, SchedulingOptions::default());
     }
     let liveness = world.liveness_of(&["vn-2"]);
-    assert_eq!(queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
+    assert_eq!(plan_queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
     let early = StartOperation { operation: world.operation(99) };
     assert!(world.say_as(Actor::Pilot, Command::BeginOperation(early)).record.is_none());
 }

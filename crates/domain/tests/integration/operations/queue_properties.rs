@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use reeve_domain::operation::{Outcome, Priority, Scan, SchedulingOptions, Status};
+use reeve_domain::machine::operation::{Outcome, Priority, SchedulingOptions, Status};
+use reeve_domain::tenant::isolation::Scan;
 use reeve_domain::{Command, OperationId, TenantId};
 
 use crate::fixture::TestCluster;

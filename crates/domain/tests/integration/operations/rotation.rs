@@ -1,16 +1,16 @@
 //! Password rotation: which clients hold which version, which are waited for, and what can be undone.
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::command::Answer;
-use reeve_domain::credential::{
-    Acknowledge, CredentialRead, HOLDERS_PER_PRINCIPAL_MAX, NextCredential, Slot, behind,
-};
-use reeve_domain::operation::{Goal, Outcome, Retry, Rotate, SchedulingOptions, Status, StepState};
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::operations::{OperationDecision, Reason, decide_next, orders_for, plan};
-use reeve_domain::plan::rotation::{Schedule, due};
-use reeve_domain::policy::Role;
+use reeve_domain::access::principal::JoinKind;
+use reeve_domain::access::role::Role;
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::machine::command::Answer;
+use reeve_domain::machine::operation::plan::{OperationDecision, Reason, decide_next, orders_for, plan};
+use reeve_domain::machine::operation::{Goal, Outcome, Retry, SchedulingOptions, Status, StepState};
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::credential::rotation_schedule::{Schedule, due};
+use reeve_domain::tenant::credential::{
+    Acknowledge, CredentialRead, HOLDERS_PER_PRINCIPAL_MAX, NextCredential, Rotate, Slot, behind,
+};
 use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name, sealed};
@@ -304,7 +304,7 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
     assert_eq!(at(&world, 4), (Status::Running, Some(Goal::RetireLogin)));
     world.report(&world.operation(4), Outcome::Done);
     assert_eq!(at(&world, 4), (Status::Done, None));
-    let done = |step: &reeve_domain::operation::Step| step.state == StepState::Done;
+    let done = |step: &reeve_domain::machine::operation::Step| step.state == StepState::Done;
     assert!(world.state.operations[&world.operation(4)].steps.iter().all(done));
 }
 

@@ -1,7 +1,7 @@
 //! Tables of operators' commands and their refusals.
 
-use reeve_domain::replication::commands::{Action, switchover_target};
-use reeve_domain::replication::{Cause, Durability, Phase};
+use reeve_domain::group::replication::commands::{Action, switchover_target};
+use reeve_domain::group::replication::{Cause, Durability, Phase};
 
 use super::fixture::{Scenario, failover, quorum};
 use crate::fixture::name;

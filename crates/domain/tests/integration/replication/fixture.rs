@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::Refusal;
-use reeve_domain::group::{Facts, Group, Member, MemberStatus};
-use reeve_domain::ids::{Epoch, Revision, Stamp};
-use reeve_domain::replication::commands::{Action, Manage};
-use reeve_domain::replication::{
+use reeve_domain::group::replication::commands::{Action, Manage};
+use reeve_domain::group::replication::{
     Blocker, Cause, Decision, Durability, Election, Lsn, Observation, Position, Quorum, Replication, Report,
     Role, StandbyStatus, Transition, plan,
 };
+use reeve_domain::group::{Facts, Group, Member, MemberStatus};
+use reeve_domain::ids::{Epoch, Revision, Stamp};
 use reeve_domain::tenant::Class;
 use reeve_domain::values::Name;
 

@@ -1,12 +1,12 @@
 //! A restored registry, and members that joined after its backup.
 
-use reeve_domain::ids::Revision;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{
+use reeve_domain::cluster::registry_restore::RevisionBump;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{
     Advance, Blocker, Decision, Observation, Report, Role, Transition, advance, data_loss, members_to_await,
     plan,
 };
-use reeve_domain::restore::RevisionBump;
+use reeve_domain::ids::Revision;
 use reeve_domain::values::Name;
 
 use super::fixture::{Scenario, add_member};

@@ -1,7 +1,7 @@
 //! The planner's decisions about members that run but do not work.
 
-use reeve_domain::replication::commands::{Action, switchover_target};
-use reeve_domain::replication::{Cause, Durability, Lsn, Report, Role};
+use reeve_domain::group::replication::commands::{Action, switchover_target};
+use reeve_domain::group::replication::{Cause, Durability, Lsn, Report, Role};
 
 use super::fixture::{Scenario, quorum};
 use crate::fixture::name;

@@ -1,10 +1,10 @@
 //! Tables of the planner's decisions.
 
-use reeve_domain::ids::{Epoch, Revision};
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{
     Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Quorum, Role, Transition, lease,
 };
+use reeve_domain::ids::{Epoch, Revision};
 
 use super::fixture::{Scenario, failover, quorum};
 use crate::fixture::name;

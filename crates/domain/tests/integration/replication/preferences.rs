@@ -1,7 +1,7 @@
 //! What zones and priorities mean for the quorum and for elections.
 
-use reeve_domain::replication::Cause;
-use reeve_domain::replication::commands::{Action, switchover_target};
+use reeve_domain::group::replication::Cause;
+use reeve_domain::group::replication::commands::{Action, switchover_target};
 
 use super::fixture::{Scenario, failover};
 use super::planner::{check, electing};

@@ -1,8 +1,8 @@
 //! Elections after a restore of the registry, and commands that would discard commits.
 
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{Cause, Durability, Lsn, Position, Transition, data_loss};
 use reeve_domain::ids::{Epoch, Revision};
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{Cause, Durability, Lsn, Position, Transition, data_loss};
 
 use super::fixture::{Scenario, failover};
 use super::planner::check;

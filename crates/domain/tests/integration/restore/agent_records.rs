@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use reeve_domain::agent_record::{
+use reeve_domain::audit::Verifier;
+use reeve_domain::cluster::agent_record::{
     HostedTenant, NUMBER_MAX, Statement, StatementBody, Subject, of_group, of_tenant, says_the_same, state_to,
 };
-use reeve_domain::audit::Verifier;
-use reeve_domain::operation::Outcome;
-use reeve_domain::restore::{ConflictCause, Restore, RestoreOutcome, RestoredState, restore};
-use reeve_domain::tenant::{AccessMode, Setting, Status, Tenant, Update};
+use reeve_domain::cluster::registry_restore::{
+    ConflictCause, Restore, RestoreOutcome, RestoredState, restore,
+};
+use reeve_domain::machine::operation::Outcome;
+use reeve_domain::tenant::{AccessMode, Setting, Status, Tenant, Update, resolve};
 use reeve_domain::values::{Claim, Domain};
-use reeve_domain::{Command, Epoch, PlacementNumber, Revision, Stamp, State, TenantId, resolve};
+use reeve_domain::{Command, Epoch, PlacementNumber, Revision, Stamp, State, TenantId};
 
 use crate::fixture::{TestCluster, name, sealed};
 
@@ -254,13 +256,14 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
     let mut kept = AgentStore::default();
     kept.hear(&world.state);
     let vn = kept.records[&("vn-1".to_owned(), Subject::Tenant(id(1)))].clone();
-    let changed = |change: &dyn Fn(&mut Statement, &mut reeve_domain::agent_record::HostedTenant)| {
-        let mut statement = vn.clone();
-        let StatementBody::Hosts(mut hosted) = statement.said.clone() else { panic!("it is hosted") };
-        change(&mut statement, &mut hosted);
-        statement.said = StatementBody::Hosts(hosted);
-        statement
-    };
+    let changed =
+        |change: &dyn Fn(&mut Statement, &mut reeve_domain::cluster::agent_record::HostedTenant)| {
+            let mut statement = vn.clone();
+            let StatementBody::Hosts(mut hosted) = statement.said.clone() else { panic!("it is hosted") };
+            change(&mut statement, &mut hosted);
+            statement.said = StatementBody::Hosts(hosted);
+            statement
+        };
     let other = changed(&|statement, hosted| {
         statement.agent = name("eu-1");
         statement.revision = Revision(statement.revision.0 - 1);

@@ -1,9 +1,9 @@
 //! A restored State's numbers exceed all that a client can have seen, and it continues from the snapshot.
 
+use reeve_domain::access::role::Role;
 use reeve_domain::audit::Verifier;
-use reeve_domain::operation::Outcome;
-use reeve_domain::policy::Role;
-use reeve_domain::restore::{REVISION_BUMP_MIN, Restore, RestoredState, restore};
+use reeve_domain::cluster::registry_restore::{REVISION_BUMP_MIN, Restore, RestoredState, restore};
+use reeve_domain::machine::operation::Outcome;
 use reeve_domain::{
     Actor, Command, Epoch, NodeId, PlacementNumber, Refusal, Revision, Stamp, State, Tenant, tenant,
 };
@@ -163,8 +163,8 @@ fn settings_and_locales_survive_a_snapshot_and_a_restore() {
     world.report_config("vn-1", &[]);
     world.say(crate::fixture::config::configure("vn-1", "work_mem=8MB"));
     world.create_with_locale(1, "vi-VN");
-    let mut gathering = reeve_domain::state::pieces::StateAssembler::default();
-    let read = reeve_domain::state::pieces::of(&world.state).find_map(|piece| {
+    let mut gathering = reeve_domain::machine::state::pieces::StateAssembler::default();
+    let read = reeve_domain::machine::state::pieces::of(&world.state).find_map(|piece| {
         let bytes = rmp_serde::to_vec_named(&piece).unwrap();
         gathering.take(rmp_serde::from_slice(&bytes).unwrap()).unwrap()
     });

@@ -1,7 +1,8 @@
 //! Which tenants have HBA rules, at each step of each operation.
 
 use reeve_domain::group::admission::{self, VersionCache};
-use reeve_domain::operation::{Outcome, SetAllowlist};
+use reeve_domain::machine::operation::Outcome;
+use reeve_domain::tenant::allowlist::SetAllowlist;
 use reeve_domain::values::Cidr;
 use reeve_domain::{Command, State, TenantId, apply};
 

@@ -1,23 +1,24 @@
 //! Steps, checks, resolutions, placement and alerts follow a group's primary.
 
-use reeve_domain::access::JoinKind;
-use reeve_domain::alert::Kind;
+use reeve_domain::access::principal::JoinKind;
 use reeve_domain::group::Endpoint;
-use reeve_domain::health::{self, AgeLimits, Cause, ProbeOutcome};
-use reeve_domain::isolation::{ObservedFinding, ReportFindings, Rule};
-use reeve_domain::operation::Outcome;
-use reeve_domain::plan::alerts::{AlertInputs, evaluate};
-use reeve_domain::plan::operations::{self, OperationDecision, Reason};
-use reeve_domain::replication::Transition;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::tenant::{Create, Status};
-use reeve_domain::{Applied, Command, Epoch, Event, Refusal, Resolution, Stamp, TenantId, resolve};
+use reeve_domain::group::replication::Transition;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::machine::operation::plan::{OperationDecision, Reason};
+use reeve_domain::machine::operation::{self, Outcome};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
+use reeve_domain::tenant::isolation::{ObservedFinding, ReportFindings, Rule};
+use reeve_domain::tenant::readiness::{self, Cause, ProbeOutcome};
+use reeve_domain::tenant::{Create, Status, resolve};
+use reeve_domain::{Applied, Command, Epoch, Event, Refusal, Resolution, Stamp, TenantId};
 
 use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{TestCluster, name};
 
 fn ordered(world: &TestCluster) -> Vec<&'static str> {
-    let has_order = |agent: &&str| !operations::orders_for(&world.state, &name(agent)).is_empty();
+    let has_order = |agent: &&str| !operation::plan::orders_for(&world.state, &name(agent)).is_empty();
     ["vn-1", "vn-2", "vn-3"].into_iter().filter(has_order).collect()
 }
 
@@ -37,7 +38,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     world.now += 3_600_000;
     assert!(ordered(&world).is_empty());
     let (liveness, now) = (world.liveness_of(&["vn-1", "vn-2"]), Stamp(world.now));
-    let decision = operations::decide_next(&world.state, &world.state.operations[&id], &liveness, now);
+    let decision = operation::plan::decide_next(&world.state, &world.state.operations[&id], &liveness, now);
     assert_eq!(decision, Some(OperationDecision::Wait(Reason::NoPrimary(name("vn-1")))));
     assert!(world.timeout(&id).unwrap().record.is_none());
     assert!(is_fenced(world.say_report(late.clone())));
@@ -45,7 +46,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
 
     world.promote();
     assert_eq!(ordered(&world), ["vn-2"]);
-    assert!(operations::plan(&world.state, &liveness, now).is_empty(), "its time starts again");
+    assert!(operation::plan::plan(&world.state, &liveness, now).is_empty(), "its time starts again");
     let step = &world.state.operations[&id].steps[0];
     assert_eq!((step.attempt, step.tries()), (2, 1));
     assert!(world.say_report(late).record.is_none());
@@ -69,7 +70,7 @@ fn a_step_that_a_switchover_interrupts_has_not_failed() {
     assert!(is_fenced(world.report(&id, Outcome::Failed).unwrap()));
 
     world.advance(Transition::CancelSwitchover);
-    let orders = operations::orders_for(&world.state, &name("vn-1"));
+    let orders = operation::plan::orders_for(&world.state, &name("vn-1"));
     assert_eq!((orders[0].step, orders[0].attempt), (1, 2));
 }
 
@@ -116,8 +117,8 @@ fn only_the_primary_reports_findings_and_readiness_and_it_closes_those_of_the_on
     let from_standby = ReportFindings { agent: name("vn-2"), opened: found.clone(), closed: Vec::new() };
     assert!(is_fenced(world.say(Command::ReportFindings(from_standby))));
     let full = || vec![(tenant.clone(), ProbeOutcome::Not(Cause::Full, String::new()))];
-    assert_eq!(health::delta(&world.state, &name("vn-2"), Epoch(1), full()), None);
-    let mut readiness = health::delta(&world.state, &name("vn-1"), Epoch(1), full()).unwrap();
+    assert_eq!(readiness::delta(&world.state, &name("vn-2"), Epoch(1), full()), None);
+    let mut readiness = readiness::delta(&world.state, &name("vn-1"), Epoch(1), full()).unwrap();
     readiness.agent = name("vn-2");
     assert!(is_fenced(world.say(Command::ReportReadiness(readiness))));
 

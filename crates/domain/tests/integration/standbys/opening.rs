@@ -1,7 +1,8 @@
 //! A primary is named only once it has confirmed that it admits a tenant.
 
-use reeve_domain::replication::commands::Action;
-use reeve_domain::{Actor, Applied, Command, Event, Revision, TenantId, resolve};
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::tenant::resolve;
+use reeve_domain::{Actor, Applied, Command, Event, Revision, TenantId};
 
 use crate::fixture::standbys::{confirm_admission, elect, manage};
 use crate::fixture::{TestCluster, name};

@@ -2,10 +2,12 @@
 
 use reeve_domain::group::config::{SettingState, SettingStatus, Status, next_to_restart};
 use reeve_domain::group::policy::{Edit, only_zone};
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{
+    Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition,
+};
 use reeve_domain::group::updates;
-use reeve_domain::group::window::Window;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition};
+use reeve_domain::group::updates::window::Window;
 use reeve_domain::tenant::Create;
 use reeve_domain::{Command, Epoch, Stamp};
 

@@ -1,7 +1,7 @@
 //! A restart goes through a group's members one at a time.
 
 use reeve_domain::group::config::{Status, next_to_restart};
-use reeve_domain::replication::{Observation, Report, Role, StandbyStatus};
+use reeve_domain::group::replication::{Observation, Report, Role, StandbyStatus};
 use reeve_domain::{Command, Epoch};
 
 use crate::fixture::{TestCluster, name};

@@ -1,11 +1,12 @@
 //! Restoring a registry whose groups have standbys.
 
-use reeve_domain::agent_record::{Statement, of_group, of_tenant, state_to};
-use reeve_domain::group::failover::can_fail_over;
-use reeve_domain::plan::operations::orders_for;
-use reeve_domain::replication::commands::Action;
-use reeve_domain::restore::RestoreOutcome;
-use reeve_domain::{State, resolve};
+use reeve_domain::State;
+use reeve_domain::cluster::agent_record::{Statement, of_group, of_tenant, state_to};
+use reeve_domain::cluster::registry_restore::RestoreOutcome;
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::failover::can_fail_over;
+use reeve_domain::machine::operation::plan::orders_for;
+use reeve_domain::tenant::resolve;
 
 use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{TestCluster, name};

@@ -1,9 +1,10 @@
 //! Changing a tenant's claims and settings.
 
-use reeve_domain::restore::RestoreConflict;
-use reeve_domain::tenant::{CLAIMS_MAX, Setting, Update};
+use reeve_domain::cluster::registry_restore::RestoreConflict;
+use reeve_domain::cluster::version;
+use reeve_domain::tenant::{CLAIMS_MAX, Setting, Update, resolve};
 use reeve_domain::values::{Claim, Domain};
-use reeve_domain::{Applied, Command, Event, Refusal, TenantId, audit, resolve, version};
+use reeve_domain::{Applied, Command, Event, Refusal, TenantId, audit};
 
 use crate::fixture::TestCluster;
 

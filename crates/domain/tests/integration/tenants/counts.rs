@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use reeve_domain::health::{Cause, Unready};
 use reeve_domain::tenant::Status;
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::readiness::{Cause, Unready};
 use reeve_domain::{Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::audit::decode;
-use reeve_domain::health::{
-    AgeLimits, Cause, DatabaseMeasurements, Grade, ProbeOutcome, ReadinessChange, ReportReadiness,
-    TURNED_MAX, conditions, delta, worst,
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::machine::operation::Outcome;
+use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements, Grade, conditions, worst};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
+use reeve_domain::tenant::readiness::{
+    Cause, ProbeOutcome, ReadinessChange, ReportReadiness, TURNED_MAX, delta,
 };
-use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_domain::operation::Outcome;
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::{Actor, Applied, Command, Epoch, Event, OperationId, Refusal, Stamp, TenantId, resolve};
+use reeve_domain::tenant::resolve;
+use reeve_domain::{Actor, Applied, Command, Epoch, Event, OperationId, Refusal, Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};
 
@@ -331,8 +332,8 @@ fn each_thing_that_is_wrong_is_graded() {
 
 #[test]
 fn a_quota_is_graded_by_what_the_primary_reports() {
-    use reeve_domain::health::Growth;
-    use reeve_domain::usage::limits::{Limits, Quota};
+    use reeve_domain::monitoring::health::Growth;
+    use reeve_domain::tenant::limits::{Limits, Quota};
 
     for (blocks_growth, mebibytes, is_blocked, age_ms, expected) in [
         (true, 100, true, 0, Some(Grade::Bad)),
@@ -357,7 +358,7 @@ fn a_quota_is_graded_by_what_the_primary_reports() {
 
 #[test]
 fn what_stops_the_whole_server_is_bad_for_each_tenant() {
-    use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
+    use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 
     for (kind, detail, condition) in [
         (Kind::DiskAlmostFull, "the data disk has under 1 % free".to_owned(), "storage"),
@@ -367,7 +368,7 @@ fn what_stops_the_whole_server_is_bad_for_each_tenant() {
         let raised =
             vec![RaisedAlert { kind, subject: "vn-1".to_owned(), count: 1, detail, tenants: Vec::new() }];
         let order = ReportAlerts { raised, resolved: Vec::new() };
-        reeve_domain::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
+        reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
         let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
         assert_eq!(found, [(condition, Grade::Bad)]);
     }
@@ -376,7 +377,7 @@ fn what_stops_the_whole_server_is_bad_for_each_tenant() {
 #[test]
 fn a_server_that_is_down_or_cannot_commit_does_not_serve() {
     use reeve_domain::group::MemberStatus;
-    use reeve_domain::replication::Replication;
+    use reeve_domain::group::replication::Replication;
 
     let mut world = TestCluster::hospital();
     let mut group = world.state.groups[&name("vn-1")].clone();

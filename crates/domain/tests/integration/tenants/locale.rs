@@ -1,7 +1,7 @@
 //! Tenants' locales: how they are spelled, and where such a tenant is placed.
 
 use reeve_domain::TenantId;
-use reeve_domain::operation::Outcome;
+use reeve_domain::machine::operation::Outcome;
 use reeve_domain::tenant::locale::{LocaleError, parse};
 
 use crate::fixture::{TestCluster, name};

@@ -1,11 +1,12 @@
 //! A member without heartbeats is recorded as silent, is shown as unknown, and gets no tenant.
 
+use reeve_domain::cluster::version;
+use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::silence::{self, Detector, Report};
 use reeve_domain::group::{check_fits, obstacles};
-use reeve_domain::health::{self, AgeLimits, DatabaseMeasurements, Grade};
-use reeve_domain::plan::AgentLiveness;
+use reeve_domain::monitoring::health::{self, AgeLimits, DatabaseMeasurements, Grade};
 use reeve_domain::tenant::Class;
-use reeve_domain::{Actor, Command, Refusal, Stamp, version};
+use reeve_domain::{Actor, Command, Refusal, Stamp};
 
 use crate::fixture::{TestCluster, name};
 

@@ -1,10 +1,10 @@
 //! `tenant set`: regions, class, connection limit and quota.
 
 use reeve_domain::backup;
-use reeve_domain::operation::Status;
-use reeve_domain::relocation::relocate;
+use reeve_domain::machine::operation::Status;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::tenant::Class;
-use reeve_domain::usage::limits::{Set, SetQuota, quota_of};
+use reeve_domain::tenant::limits::{Set, SetQuota, quota_of};
 use reeve_domain::{OperationId, Refusal, group};
 
 use super::{GIB, quota, set, unchanged, upgrade_agents};
@@ -19,7 +19,7 @@ fn allow(world: &mut TestCluster, regions: &str) -> Result<(), Refusal> {
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(relocate::Start {
+        backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

@@ -6,10 +6,10 @@ mod rebalance_search;
 mod reports;
 
 use reeve_domain::group::ReportMember;
+use reeve_domain::group::usage::shortage::{self, Shortage};
+use reeve_domain::group::usage::{CAPABILITY, Order};
+use reeve_domain::tenant::limits::{Quota, Set, SetQuota};
 use reeve_domain::tenant::{Class, Update};
-use reeve_domain::usage::limits::{Quota, Set, SetQuota};
-use reeve_domain::usage::shortage::{self, Shortage};
-use reeve_domain::usage::{CAPABILITY, Order};
 use reeve_domain::{Command, Refusal, TenantId};
 
 use crate::fixture::{TestCluster, name};

@@ -1,13 +1,13 @@
 //! Plans of a rebalance from State and from agents' reports, and the averages that they use.
 
-use reeve_domain::operation::Goal;
+use reeve_domain::group::usage::average::Averages;
+use reeve_domain::group::usage::disk::{Disk, Purpose};
+use reeve_domain::group::usage::shortage::Shortage;
+use reeve_domain::group::usage::{Load, Report, Reports};
+use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::relocation::rebalance::{Measurements, Request, Survey};
 use reeve_domain::tenant::{Class, Status, Tenant};
-use reeve_domain::usage::average::Averages;
-use reeve_domain::usage::disk::{Disk, Purpose};
-use reeve_domain::usage::shortage::Shortage;
-use reeve_domain::usage::{Load, Report, Reports};
 use reeve_domain::{Stamp, backup};
 
 use super::GIB;
@@ -128,7 +128,7 @@ fn a_tenant_whose_last_move_failed_stays_for_a_day() {
     let mut plan_after = |reason: &str, ago_ms: u64| {
         let state = &mut fleet.world.state;
         let ended = std::sync::Arc::make_mut(&mut state.operations[&id]);
-        (ended.status, ended.reason) = (reeve_domain::operation::Status::Undone, reason.to_owned());
+        (ended.status, ended.reason) = (reeve_domain::machine::operation::Status::Undone, reason.to_owned());
         state.open.remove(&id);
         state.ended.clear();
         state.ended.insert((Stamp(NOW.0 - ago_ms), id.clone()));
@@ -139,7 +139,7 @@ fn a_tenant_whose_last_move_failed_stays_for_a_day() {
     assert!(plan.starts_with("cho-ray stays: its last move failed with LOAD_FAILED"), "{plan}");
     let moved = MOVE.replace("bach-mai", "cho-ray");
     assert_eq!(plan_after("LOAD_FAILED", DAY_MS), moved);
-    assert_eq!(plan_after(reeve_domain::operation::CANCELLED, 0), moved);
+    assert_eq!(plan_after(reeve_domain::machine::operation::CANCELLED, 0), moved);
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Disk forecasts, shortages, alerts and the ranking of tenants.
 
-use reeve_domain::alert::{self, Kind};
-use reeve_domain::plan::alerts::AlertEvaluation;
-use reeve_domain::usage::disk::{Disk, Level, Purpose, Trend, default_min_free};
-use reeve_domain::usage::top::{self, By};
-use reeve_domain::usage::{Load, Order, Report, Reports, alerts, shortage};
+use reeve_domain::group::usage::disk::{Disk, Level, Purpose, Trend, default_min_free};
+use reeve_domain::group::usage::{Load, Order, Report, Reports, shortage};
+use reeve_domain::monitoring::alert::{self, Kind};
+use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
+use reeve_domain::monitoring::top_tenants::{self, By};
 use reeve_domain::{Command, Stamp, group};
 
 use super::{GIB, quota, set, upgrade_agents};
@@ -124,7 +124,7 @@ fn each_alert_follows_from_its_figure() {
     set(&mut world, quota(GIB, true, None)).unwrap();
     let evaluate = |reports: &Reports, now| {
         let mut evaluation = AlertEvaluation::default();
-        alerts::evaluate(&mut evaluation, &world.state, reports, now);
+        alert_rules::usage::evaluate(&mut evaluation, &world.state, reports, now);
         evaluation
     };
     let store = disk(Purpose::Store(name("vn")), 30, Some(1));
@@ -199,7 +199,7 @@ fn tenants_are_ranked_by_the_load_of_all_members() {
         (By::Io, "cho-ray"),
         (By::Size, "cho-ray"),
     ] {
-        let ranking = top::rank(&world.state, world.state.groups.values(), &reports, by, NOW);
+        let ranking = top_tenants::rank(&world.state, world.state.groups.values(), &reports, by, NOW);
         assert_eq!((ranking.tenants[0].0.slug.as_str(), ranking.tenants.len()), (first, 2), "{by:?}");
         assert_eq!(ranking.not_checked, [&name("eu-1")]);
     }

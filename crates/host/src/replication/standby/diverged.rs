@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::process::Stdio;
 
-use reeve_domain::replication::Lsn;
+use reeve_domain::group::replication::Lsn;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use crate::replication::member::Member;

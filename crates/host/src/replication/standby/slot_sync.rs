@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use reeve_database::Error;
 use reeve_database::cdc::slots::PREFIX;
-use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
+use reeve_domain::stream::cdc::readiness::FAILOVER_SLOTS_SINCE;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::PgConnection;
 use tokio::time::{Instant, timeout};

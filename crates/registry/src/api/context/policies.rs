@@ -1,11 +1,13 @@
 //! Evaluates the policies before a call's command is proposed, and finds or requests its approval.
 
 use reeve_convert as convert;
-use reeve_domain::access_policy::{Order, approval};
-use reeve_domain::identity::profile::{holder, is_same_person};
+use reeve_domain::access::database_login;
+use reeve_domain::access::identity::profile::{holder, is_same_person};
+use reeve_domain::access::policy::{Order, approval};
+use reeve_domain::access::role::Action;
+use reeve_domain::cluster::version;
 use reeve_domain::ids::ApprovalId;
-use reeve_domain::policy::Action;
-use reeve_domain::{Command, State, login, version};
+use reeve_domain::{Command, State};
 use reeve_proto::error::{self, Reason};
 use tonic::Status;
 
@@ -73,7 +75,7 @@ impl HandlerContext {
         let id = match pending {
             Some(id) => id,
             None => {
-                if let Command::Login(login::Order::Create(order)) = intent.command() {
+                if let Command::Login(database_login::Order::Create(order)) = intent.command() {
                     // An approver must not be asked for a login that would be refused.
                     order.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
                 }

@@ -2,10 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use reeve_domain::access::Validity;
-use reeve_domain::command::AuditOnly;
-use reeve_domain::policy::Action;
-use reeve_domain::{Command, Stamp, version};
+use reeve_domain::access::principal::Validity;
+use reeve_domain::access::role::Action;
+use reeve_domain::cluster::version;
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::{Command, Stamp};
 use reeve_pki::{Certificate, SpiffeId, Usage, ca};
 use reeve_proto::error;
 use rustls_pki_types::CertificateDer;

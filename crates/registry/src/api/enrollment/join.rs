@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use reeve_convert as convert;
-use reeve_domain::access::{
+use reeve_domain::access::identity::{self, enrollment};
+use reeve_domain::access::principal::{
     JoinKind, MintToken, NodeAddresses, RedeemToken, RedeemedToken, TOKEN_TTL_MS_MAX,
 };
-use reeve_domain::identity::{self, enrollment};
+use reeve_domain::access::role::{Action, Role};
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::{Action, Role};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, NodeId, Refusal, State, digest};
 use reeve_pki::token;

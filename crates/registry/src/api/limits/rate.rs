@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota};
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::error::{self, Reason};
 use tonic::Status;
 

@@ -12,7 +12,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_pki::{Peer, network};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::{Rpc, audit_reason};
@@ -164,7 +164,7 @@ fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, St
     if !request.headers().contains_key(audit_reason::KEY) {
         return Ok(request);
     }
-    if ctx.state().cluster.version < reeve_domain::version::RELEASE_0_3 {
+    if ctx.state().cluster.version < reeve_domain::cluster::version::RELEASE_0_3 {
         return Err(error::field("reason", "cannot be recorded until all nodes are upgraded; leave it out"));
     }
     let metadata = MetadataMap::from_headers(request.headers().clone());

@@ -8,7 +8,7 @@ use axum::response::Response;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use reeve_domain::identity::{session, token};
+use reeve_domain::access::identity::{session, token};
 use reeve_domain::values::Name;
 use reeve_domain::{State, digest};
 use reeve_pki::{SpiffeId, network};
@@ -37,7 +37,7 @@ pub(super) async fn authenticate(
     credential: Credential,
 ) -> Result<AdmittedCall, Status> {
     let has_secret = credential != Credential::None || call.caller.is_temporary();
-    if !has_secret || call.action() == reeve_domain::policy::Action::Join {
+    if !has_secret || call.action() == reeve_domain::access::role::Action::Join {
         return Ok(call);
     }
     let mut found = identify(&ctx.state(), &call.caller, &credential);

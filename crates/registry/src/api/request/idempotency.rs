@@ -1,7 +1,7 @@
 //! Builds a write's idempotency key from the caller's request id and a hash of the request.
 
 use reeve_convert::BadField;
-use reeve_domain::request::{Key, REMEMBER_MS};
+use reeve_domain::machine::request::{Key, REMEMBER_MS};
 use reeve_domain::{RequestId, Stamp, digest};
 use reeve_proto::{CanonicalRequest, Rpc};
 use uuid::Uuid;

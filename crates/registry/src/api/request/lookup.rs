@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use reeve_convert::BadField;
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
 use reeve_domain::values::{Claim, Slug};
 use reeve_domain::{Answer, OperationId, State, Tenant, TenantId};
 use tonic::Status;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, DISPLAY_NAME_BYTES_MAX, time};
 use reeve_domain::TenantId;
-use reeve_domain::alert::NOTE_BYTES_MAX;
-use reeve_domain::credential::{INSTANCE_BYTES_MAX, Slot};
 use reeve_domain::digest::Hash;
+use reeve_domain::monitoring::alert::NOTE_BYTES_MAX;
+use reeve_domain::tenant::credential::{INSTANCE_BYTES_MAX, Slot};
 use reeve_domain::values::Name;
 use reeve_pki::{SpiffeId, ca};
 use reeve_proto::error::{self, Reason};

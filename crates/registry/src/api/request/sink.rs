@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_convert::BadField;
-use reeve_domain::allowed_hosts::{Destination, URL_BYTES_MAX};
+use reeve_domain::stream::allowed_hosts::{Destination, URL_BYTES_MAX};
 use reeve_proto::v1;
 use reeve_storage::sink_tls;
 

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::access::{self, JoinKind, MintToken};
-use reeve_domain::group::{external, failover};
+use reeve_domain::access::principal::{self, JoinKind, MintToken};
+use reeve_domain::access::role::{self as rules, Action, Role};
+use reeve_domain::group::external;
+use reeve_domain::group::replication::failover;
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::{self as rules, Action, Role};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, TenantId};
 use reeve_pki::{JoinToken, Kind};
@@ -27,7 +28,7 @@ use crate::policy::{self, Intent, RoleGrant};
 const TTL_DEFAULT: Duration = Duration::from_secs(600);
 /// The most tenants in a service's scope. A service that needs more should have fleet scope.
 const SCOPE_MAX: usize = 10_000;
-const TTL_MAX: Duration = Duration::from_millis(access::TOKEN_TTL_MS_MAX);
+const TTL_MAX: Duration = Duration::from_millis(principal::TOKEN_TTL_MS_MAX);
 
 pub(crate) struct AccessHandler {
     pub ctx: HandlerContext,
@@ -124,7 +125,7 @@ impl AccessService for AccessHandler {
         let entries =
             pagination::behind(&reading.state.principals, page.after.as_ref()).map(|(_, known)| known);
         let (shown, next_page_token) = page.cut(entries, |principal| principal.id.clone());
-        let with_certificate = |principal: &access::Principal| {
+        let with_certificate = |principal: &principal::Principal| {
             let newest = reading.state.certificates.get(&principal.id);
             v1::Principal {
                 certificate_issue_time: newest.map(|newest| time::timestamp(newest.issued)),
@@ -239,7 +240,7 @@ fn order(
         region: parse::name_or_none("region", &wire.region)?,
         group: parse::name_or_none("group", &wire.group)?,
         tenants: bounded(tenants)?,
-        ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(access::TOKEN_TTL_MS_MAX),
+        ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(principal::TOKEN_TTL_MS_MAX),
         former: None,
         external: wire.external,
     })

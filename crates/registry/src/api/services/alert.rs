@@ -2,8 +2,8 @@
 
 use reeve_convert as convert;
 use reeve_convert::BadField;
-use reeve_domain::alert::{Acknowledge, Alert, Kind, Subject, TestAlert};
 use reeve_domain::ids::AlertId;
+use reeve_domain::monitoring::alert::{Acknowledge, Alert, Kind, Subject, TestAlert};
 use reeve_domain::tenant::Tenant;
 use reeve_domain::{Answer, Command, Refusal, State};
 use reeve_proto::error::Reason;

@@ -274,7 +274,7 @@ fn incomplete(shard: &str, sequence: u64) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::restore::RevisionBump;
+    use reeve_domain::cluster::registry_restore::RevisionBump;
 
     use super::*;
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_convert::audit_event::{event, event_from_wire};
-use reeve_domain::audit_store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
-use reeve_domain::audit_store::tenants::{self, Origin};
-use reeve_domain::audit_store::{self, alerts};
-use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, version};
+use reeve_domain::audit::store::reports;
+use reeve_domain::audit::store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
+use reeve_domain::audit::store::tenants::{self, Origin};
+use reeve_domain::cluster::version;
+use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, audit};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::{Instant, timeout};
@@ -90,7 +91,7 @@ pub(crate) async fn list(
             let offered = search::waiting(&ctx.node, &ids, &is_visible, hits).await;
             hits = offered.ok_or_else(status::stopping)?;
             let reports = audit_log::reports(&ctx.node);
-            not_searched = alerts::not_searched(state, &reports, &ids, controllers::wall());
+            not_searched = reports::not_searched(state, &reports, &ids, controllers::wall());
         } else if call.is_forwarded {
             return Err(status::no_leader());
         } else {
@@ -98,7 +99,7 @@ pub(crate) async fn list(
         }
     }
     if wire.log != REGISTRY && !call.is_forwarded {
-        if let Err(why) = audit_store::choose(state, &ctx.node.audit_log.settings.store) {
+        if let Err(why) = audit::store::choose(state, &ctx.node.audit_log.settings.store) {
             not_searched
                 .push(format!("all but the newest of PostgreSQL's records that wait on members: {why}"));
         }

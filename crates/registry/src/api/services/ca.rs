@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::ca::{self, Behind, Gate, Order, Stage};
+use reeve_domain::cluster::ca::{self, Behind, Gate, Order, Stage};
 use reeve_domain::{Command, State};
 use reeve_pki::{Certificate, bundle};
 use reeve_proto::error::{self, Reason};

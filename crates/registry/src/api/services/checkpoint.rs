@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use reeve_audit::objects;
 use reeve_convert::{BadField, time};
-use reeve_domain::audit_store::{self, UsedStore, regional, verification};
-use reeve_domain::checkpoint::{self, Lock, Order, Written};
+use reeve_domain::audit;
+use reeve_domain::audit::checkpoint::{self, Lock, Order, Written};
+use reeve_domain::audit::store::{UsedStore, regional, verification};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, digest};
 use reeve_proto::error::{self, Reason};
@@ -81,7 +82,7 @@ impl CheckpointService for CheckpointHandler {
         let order = Order::Configure {
             retention_days: Some(wire.retention_days).filter(|days| *days > 0),
             every_ms: wire.checkpoint_every.as_ref().map(millis),
-            stores: audit_store::Settings {
+            stores: audit::store::Settings {
                 regional_store: name("regional_store", &wire.regional_store)?,
                 clear_region: name("clear_region", &wire.clear_region)?,
                 verify_every_ms: wire.verify_every.as_ref().map(millis),

@@ -2,7 +2,7 @@
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::deleted;
-use reeve_domain::encryption::{Order, Subject};
+use reeve_domain::group::encryption::{Order, Subject};
 use reeve_domain::{Command, State};
 use reeve_proto::v1;
 use reeve_proto::v1::encryption_service_server::EncryptionService;

@@ -2,9 +2,9 @@
 
 use reeve_convert::{BadField, time};
 use reeve_domain::backup;
-use reeve_domain::erasure::erase;
-use reeve_domain::erasure::receipt::{self, Fate};
-use reeve_domain::lineage::{Family, Lineage};
+use reeve_domain::tenant::erasure::erase;
+use reeve_domain::tenant::erasure::receipt::{self, Fate};
+use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::{Answer, Command, OperationId, Stamp, State, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;

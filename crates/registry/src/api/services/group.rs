@@ -1,7 +1,7 @@
 //! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::group::features::{self, Feature};
+use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::{Region, offline};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use reeve_domain::audit::{self, RecordFields};
-use reeve_domain::compliance::access::{self, AccessLog};
-use reeve_domain::lineage::{self, Family, Lineage};
+use reeve_domain::compliance::data_access::{self, AccessLog};
+use reeve_domain::tenant::lineage::{self, Family, Lineage};
 use reeve_domain::{Stamp, State, TenantId};
 
 use crate::archive::{Archive, ArchiveError};
@@ -84,7 +84,7 @@ pub(super) fn read(
         family.add(record);
     })?;
     family.incomplete = family.incomplete.take().or(cut.clone());
-    log.incomplete = cut.or_else(|| access::missing_history(state, tenant, since));
+    log.incomplete = cut.or_else(|| data_access::missing_history(state, tenant, since));
     let relatives: Vec<TenantId> = family.relatives.iter().map(|one| one.id.clone()).collect();
     for id in relatives {
         if state.tombstones.get(&id).is_none_or(|deleted| *deleted >= since) {

@@ -1,11 +1,12 @@
 //! IntegrityService: checks for damage. Every call runs on the leader, which holds the agents' reports.
 
 use reeve_convert::{BadField, integrity as convert, time};
-use reeve_domain::command::AuditOnly;
+use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
-use reeve_domain::group::features::{self, Feature};
-use reeve_domain::integrity::{CAPABILITY, SERVER};
-use reeve_domain::{Command, Refusal, State, Tenant, TenantId, version};
+use reeve_domain::group::external::features::{self, Feature};
+use reeve_domain::group::integrity::{CAPABILITY, SERVER};
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::{Command, Refusal, State, Tenant, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::integrity_service_server::IntegrityService;

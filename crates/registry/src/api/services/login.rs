@@ -8,13 +8,14 @@ use aws_lc_rs::{digest as hash, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::identity::session;
+use reeve_domain::access::database_login::{self, Access, Login, Order};
+use reeve_domain::access::identity::session;
+use reeve_domain::access::role::Action;
 use reeve_domain::ids::LoginId;
-use reeve_domain::login::{self, Access, Login, Order};
-use reeve_domain::policy::Action;
-use reeve_domain::redact::Allowlist;
+use reeve_domain::monitoring::redact::Allowlist;
+use reeve_domain::tenant::resolve;
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Refusal, State, TenantId, digest, resolve};
+use reeve_domain::{Command, Refusal, State, TenantId, digest};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::login_service_server::LoginService;
@@ -134,18 +135,20 @@ impl LoginService for LoginHandler {
         if wire.statuses.is_empty() {
             return self.wait_for_list(&call, &agent, wire.known_version).await.map(Response::new);
         }
-        let keeps_warnings = self.ctx.state().cluster.version >= reeve_domain::version::RELEASE_0_3;
+        let keeps_warnings = self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
         let statuses = wire.statuses.into_iter().filter_map(|(id, status)| {
             let status = match status.ready {
                 true if keeps_warnings && !status.warning.is_empty() => {
-                    login::Status::ReadyWithWarning(login::printable(&status.warning))
+                    database_login::Status::ReadyWithWarning(database_login::printable(&status.warning))
                 }
-                true => login::Status::Ready,
-                false => login::Status::Disabled(login::printable(&status.disabled_because)),
+                true => database_login::Status::Ready,
+                false => {
+                    database_login::Status::Disabled(database_login::printable(&status.disabled_because))
+                }
             };
             Some((LoginId::parse(&id).ok()?, status))
         });
-        let statuses: BTreeMap<LoginId, login::Status> = statuses.collect();
+        let statuses: BTreeMap<LoginId, database_login::Status> = statuses.collect();
         if !statuses.is_empty() {
             let report = Command::Login(Order::Report { agent, statuses });
             self.ctx.propose(&call, permit, Intent::new(report)).await?;
@@ -169,7 +172,7 @@ impl LoginHandler {
         let (tenant, permit, session) = {
             let state = self.ctx.state_with(call, |state| state.find_tenant(&wire.tenant).is_ok()).await?;
             let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-            if !has_reason && reeve_domain::policy::may_request(grant.principal().role, call.action()) {
+            if !has_reason && reeve_domain::access::role::may_request(grant.principal().role, call.action()) {
                 let why = "your role must ask an admin for a login, with a reason; add one";
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
@@ -181,7 +184,7 @@ impl LoginHandler {
         let password = self.ctx.node.authority.new_password();
         let password = password.map_err(|error| status::internal("making a password", &error))?;
         let id = LoginId::from_random(rand::random());
-        let order = login::Create {
+        let order = database_login::Create {
             id: id.clone(),
             tenant: tenant.clone(),
             access,
@@ -194,7 +197,7 @@ impl LoginHandler {
         let revision = self.ctx.propose(call, permit, intent).await?.revision;
         let reported = async {
             self.ctx.reach(revision).await;
-            let is_pending = |login: &Login| login.status == login::Status::Pending;
+            let is_pending = |login: &Login| login.status == database_login::Status::Pending;
             self.wait_until(|state| !state.logins.get(&id).is_some_and(is_pending)).await;
         };
         let _ = timeout_at(call.deadline - MARGIN, reported).await;
@@ -269,9 +272,10 @@ fn listed<'a>(state: &'a State, agent: &Name) -> Vec<(&'a Login, u32)> {
     let Some(group) = state.group_of_agent(agent).filter(|_| !state.logins.is_empty()) else {
         return Vec::new();
     };
-    let logins = login::of_group(state, &group.name, controllers::now(state));
-    let limit =
-        |login: &Login| Some(state.tenants.get(&login.tenant)?.connections_max.min(login::CONNECTIONS_MAX));
+    let logins = database_login::of_group(state, &group.name, controllers::now(state));
+    let limit = |login: &Login| {
+        Some(state.tenants.get(&login.tenant)?.connections_max.min(database_login::CONNECTIONS_MAX))
+    };
     logins.filter_map(|login| Some((login, limit(login)?))).collect()
 }
 
@@ -292,18 +296,18 @@ fn usable(
     let open = state.logins.get(id).filter(|login| login.is_open(state, controllers::now(state)));
     let resolution = resolve::of(state, tenant);
     let why = match open.map(|login| (login, &login.status)) {
-        Some((login, login::Status::Ready | login::Status::ReadyWithWarning(_)))
+        Some((login, database_login::Status::Ready | database_login::Status::ReadyWithWarning(_)))
             if resolution.serves() && resolution.endpoint(network).is_some() =>
         {
             let mut resolution = convert::resolution(&resolution, network, resolution.trust.pem(state));
             resolution.role = login.role();
             return Ok((shown(state, login), resolution));
         }
-        Some((_, login::Status::Ready | login::Status::ReadyWithWarning(_))) => {
+        Some((_, database_login::Status::Ready | database_login::Status::ReadyWithWarning(_))) => {
             "it has no primary on that network now; see `reeve tenant status`"
         }
-        Some((_, login::Status::Disabled(why))) => why.as_str(),
-        Some((_, login::Status::Pending)) => {
+        Some((_, database_login::Status::Disabled(why))) => why.as_str(),
+        Some((_, database_login::Status::Pending)) => {
             "its primary has not set it up in time, perhaps because a migration is running; see `reeve tenant status`"
         }
         None => "it ended before it was ready; ask for a longer one",
@@ -331,12 +335,12 @@ fn shown(state: &State, login: &Login) -> v1::DatabaseLogin {
     }
 }
 
-fn wire_status(status: &login::Status) -> v1::LoginStatus {
+fn wire_status(status: &database_login::Status) -> v1::LoginStatus {
     let (ready, disabled_because, warning) = match status {
-        login::Status::Pending => (false, "", ""),
-        login::Status::Ready => (true, "", ""),
-        login::Status::ReadyWithWarning(warning) => (true, "", warning.as_str()),
-        login::Status::Disabled(why) => (false, why.as_str(), ""),
+        database_login::Status::Pending => (false, "", ""),
+        database_login::Status::Ready => (true, "", ""),
+        database_login::Status::ReadyWithWarning(warning) => (true, "", warning.as_str()),
+        database_login::Status::Disabled(why) => (false, why.as_str(), ""),
     };
     v1::LoginStatus { ready, disabled_because: disabled_because.to_owned(), warning: warning.to_owned() }
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use reeve_convert::{BadField, labels_from_wire, maintenance as convert};
 use reeve_domain::ids::MaintenanceId;
-use reeve_domain::maintenance::{self, CONFIRMATION, Manage, Order, PER_GROUP_MAX, Run, Start, TENANTS_MAX};
-use reeve_domain::migration::migrate::is_in_use;
-use reeve_domain::migration::rollout::Selection;
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
+use reeve_domain::schema::migration::migrate::is_in_use;
+use reeve_domain::schema::migration::rollout::Selection;
+use reeve_domain::tenant::maintenance::{
+    self, CONFIRMATION, Manage, Order, PER_GROUP_MAX, Run, Start, TENANTS_MAX,
+};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, Tenant, TenantId};
 use reeve_proto::error::{self, Reason};

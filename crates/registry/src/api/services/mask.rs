@@ -3,10 +3,11 @@
 use std::ops::RangeInclusive;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::backup::{Command, export, restore};
-use reeve_domain::mask::copy::{MakeCopy, SetExpiry};
+use reeve_domain::backup::mask::copy::{MakeCopy, SetExpiry};
+use reeve_domain::backup::{Command, export, mask, restore};
+use reeve_domain::machine::operation;
 use reeve_domain::values::Slug;
-use reeve_domain::{OperationId, State, TenantId, mask, operation};
+use reeve_domain::{OperationId, State, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::mask_service_server::MaskService;
 use tonic::{Request, Response, Status};

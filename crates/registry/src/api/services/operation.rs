@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::operation::{Cancel, Retry, SetLimits};
+use reeve_domain::machine::operation::{Cancel, Retry, SetLimits};
 use reeve_domain::{Command, Event, Operation, OperationId, Refusal, State};
 use reeve_proto::v1;
 use reeve_proto::v1::operation_service_server::OperationService;

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use reeve_convert::replication::{self as convert, LeaderView, RequestedAction};
-use reeve_domain::cdc::readiness;
+use reeve_domain::cluster::version;
+use reeve_domain::group::Group;
+use reeve_domain::group::external::handover;
+use reeve_domain::group::integrity::guard;
 use reeve_domain::group::policy::SetPolicy;
-use reeve_domain::group::{Group, handover};
-use reeve_domain::integrity::guard;
-use reeve_domain::replication::commands::{Action, Manage, switchover_target};
-use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
+use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::stream::cdc::readiness;
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Refusal, State, backup, version};
+use reeve_domain::{Command, Refusal, State, backup};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{self, manage_replication_request};
 use tokio::time::Instant;
@@ -64,14 +66,17 @@ pub(crate) async fn sync(
         }
     }
     let mut topology = convert::topology(group, &state.replication_of(group), &agent);
-    topology.has_streams = reeve_domain::cdc::has_streams(&state, &group.name, true);
+    topology.has_streams = reeve_domain::stream::cdc::has_streams(&state, &group.name, true);
     let has_last_events =
-        reeve_domain::cdc::ended::ordered(&state, group, controllers::now(&state)).count() > 0;
-    topology.has_new_streams = has_last_events || reeve_domain::cdc::has_streams(&state, &group.name, false);
+        reeve_domain::stream::cdc::ended::ordered(&state, group, controllers::now(&state)).count() > 0;
+    topology.has_new_streams =
+        has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
     // A member accepts replication only from those in its list.
     let others = group.standbys().filter(|member| member.name != agent);
-    for held in others.filter(|member| reeve_domain::encryption::is_held_back(&state, group, &member.name)) {
+    for held in
+        others.filter(|member| reeve_domain::group::encryption::is_held_back(&state, group, &member.name))
+    {
         topology.members.retain(|peer| peer.name != held.name.as_str());
     }
     Ok(v1::SyncReplicationResponse {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::migration::{Order, trial};
+use reeve_domain::schema::migration::{Order, trial};
 use reeve_domain::schema::{self, Chunk, ChunkHash, Push, Pushed, StoredChunk, Upload};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, State, digest};

@@ -2,13 +2,15 @@
 
 use reeve_convert::usage::LIMIT_PATHS;
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::backup::give_up::GiveUp;
+use reeve_domain::backup::deleted::give_up::GiveUp;
 use reeve_domain::backup::{self, restore::Import};
-use reeve_domain::migration::{self, trial};
-use reeve_domain::operation::SetAllowlist;
+use reeve_domain::cluster::version;
+use reeve_domain::group::usage;
+use reeve_domain::schema::migration::{self, trial};
+use reeve_domain::tenant::allowlist::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, Command, OperationId, State, TenantId, usage, version};
+use reeve_domain::{Answer, Command, OperationId, State, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use tonic::{Request, Response, Status};

@@ -1,9 +1,9 @@
 //! The health and load of listed tenants, from what agents have reported to this node as the leader.
 
-use reeve_domain::health::{self, Grade};
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::usage::Load;
-use reeve_domain::usage::top::{self, By};
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::group::usage::Load;
+use reeve_domain::monitoring::health::{self, Grade};
+use reeve_domain::monitoring::top_tenants::{self, By};
 use reeve_domain::{Stamp, State, Tenant, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_overview::{self, Health};
@@ -68,6 +68,6 @@ impl Overviews {
     /// Takes the lock for one tenant at a time, so that a long list does not delay the agents' reports.
     fn load(&self, state: &State, tenant: &Tenant) -> Option<(Load, bool)> {
         let usage = &self.node.usage;
-        usage.with_reports(|reports| top::of_tenant(state, tenant, reports, wall()))
+        usage.with_reports(|reports| top_tenants::of_tenant(state, tenant, reports, wall()))
     }
 }

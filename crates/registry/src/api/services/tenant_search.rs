@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use reeve_convert::{self as convert, BadField};
+use reeve_domain::cluster::version;
+use reeve_domain::monitoring::top_tenants::By;
 use reeve_domain::tenant::Status as TenantStatus;
-use reeve_domain::usage::top::By;
 use reeve_domain::values::Name;
-use reeve_domain::{Refusal, State, Tenant, TenantId, version};
+use reeve_domain::{Refusal, State, Tenant, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
 use reeve_proto::v1::tenant_overview::Health;

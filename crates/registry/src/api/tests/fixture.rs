@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::BootstrapCluster;
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
-use reeve_domain::health::AgeLimits;
+use reeve_domain::machine::entry::FORMAT;
+use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp, State};
 use reeve_pki::{

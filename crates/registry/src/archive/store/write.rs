@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use reeve_domain::{OperationId, audit::Record, version};
+use reeve_domain::OperationId;
+use reeve_domain::audit::Record;
+use reeve_domain::cluster::version;
 
 use super::Store;
 use crate::archive::backlog::{Backlog, PendingWrite};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use reeve_domain::Revision;
-use reeve_domain::version::BLOCK_FILE;
+use reeve_domain::cluster::version::BLOCK_FILE;
 
 use super::{ChangeGenerator, ChecksumCipher, at, checked, close, copy_folder, follow, open, open_at, write};
 use crate::archive::coverage::PAGES;

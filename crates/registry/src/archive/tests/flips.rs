@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES};
+use reeve_domain::cluster::version::{BLOCK_FILE, INDEX_PAGES};
 use reeve_domain::{Event, OperationId, Revision};
 
 use super::{ChangeGenerator, checked, close, copy_folder, follow, open, open_at, operation, write};

@@ -1,6 +1,7 @@
 //! Golden bytes of the archive's formats: one revision's change, and a block of two.
 
-use reeve_domain::{Command, Event, Revision, State, apply, version};
+use reeve_domain::cluster::version;
+use reeve_domain::{Command, Event, Revision, State, apply};
 
 use crate::archive::{Change, block};
 use crate::gold;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use reeve_domain::version::INDEX_PAGES;
+use reeve_domain::cluster::version::INDEX_PAGES;
 
 use super::{
     ChangeGenerator, ChecksumCipher, HookedCipher, KNOWN, after_a_kill, checked, close, open, open_at, write,

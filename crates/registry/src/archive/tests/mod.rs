@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_domain::audit::{Head, Record, RecordFields, append};
-use reeve_domain::operation::{Kind, Operation, Priority, Status};
-use reeve_domain::restore::RevisionBump;
+use reeve_domain::cluster::registry_restore::RevisionBump;
+use reeve_domain::cluster::version::BLOCK_FILE;
+use reeve_domain::machine::operation::{Kind, Operation, Priority, Status};
 use reeve_domain::values::Slug;
-use reeve_domain::version::BLOCK_FILE;
 use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, State, TenantId, Versions};
 use reeve_storage::files::open_to_others;
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use reeve_domain::audit::Seed;
-use reeve_domain::command::BootstrapCluster;
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
+use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Revision, Stamp, Versions};

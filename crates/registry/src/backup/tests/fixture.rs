@@ -2,13 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::access::MintToken;
+use reeve_domain::access::principal::MintToken;
+use reeve_domain::access::role::Role;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::{AuditOnly, BootstrapCluster};
-use reeve_domain::entry::FORMAT;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::Role;
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Revision, Stamp, State, apply};
 use reeve_pki::ca;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use reeve_domain::Command;
-use reeve_domain::command::AuditOnly;
+use reeve_domain::machine::command::AuditOnly;
 use reeve_storage::store::{Reason, S3Settings};
 use reeve_support::s3::{ACCESS_KEY, Fault, Options, Rule, SECRET_KEY, Server};
 

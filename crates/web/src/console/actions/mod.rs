@@ -15,7 +15,7 @@ mod tenant;
 mod tenant_edit;
 
 use http::StatusCode;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -298,7 +298,7 @@ fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Restores a tenant from a backup or to a point in time, in place or into a new tenant, and undoes a restore.
 
 use reeve_convert::time;
-use reeve_domain::group::features::Feature;
+use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::restore_source::Source;
@@ -169,7 +169,7 @@ fn source(visit: &Visit) -> Result<(Source, String), Status> {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

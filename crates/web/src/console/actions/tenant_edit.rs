@@ -206,7 +206,7 @@ fn command(old: &v1::Tenant, new: &v1::Tenant) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Who has access: principals, tokens and sessions.
 
-use reeve_domain::identity::profile;
-use reeve_domain::policy::Action;
+use reeve_domain::access::identity::profile;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;

@@ -136,7 +136,7 @@ fn tables(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
@@ -185,7 +185,7 @@ fn acknowledgement(visit: &Visit, alert: &v1::Alert) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

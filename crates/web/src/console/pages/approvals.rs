@@ -1,6 +1,6 @@
 //! The requests that wait for a second person, and those that were decided lately.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::approval::State;
 use reeve_proto::v1::policy_service_client::PolicyServiceClient;

@@ -3,7 +3,7 @@
 use reeve_convert::audit_event::event_from_wire;
 use reeve_convert::time;
 use reeve_domain::audit;
-use reeve_domain::audit_store::search::Event;
+use reeve_domain::audit::store::search::Event;
 use reeve_proto::v1;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;

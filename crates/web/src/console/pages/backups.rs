@@ -1,7 +1,7 @@
 //! What can be restored of one tenant: a timeline of its backups and of the times that its WAL archive covers.
 
+use reeve_domain::access::role::Action;
 use reeve_domain::backup::kept_database;
-use reeve_domain::policy::Action;
 use reeve_domain::{OperationId, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::backup::State;
@@ -144,7 +144,7 @@ fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> O
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! An external group's server and agents, and what works there.
 
-use reeve_domain::group::features::Feature;
+use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1::{self, feature_support::Level};
 
 use super::groups;
@@ -55,7 +55,7 @@ pub(super) fn features(visit: &Visit, group: &v1::Group) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

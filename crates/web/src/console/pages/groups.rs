@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use reeve_convert::time;
-use reeve_domain::plan::AGENT_SILENT_MS;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
+use reeve_domain::group::liveness::AGENT_SILENT_MS;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};
@@ -336,7 +336,7 @@ fn history(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

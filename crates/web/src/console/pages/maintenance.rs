@@ -1,6 +1,6 @@
 //! Maintenance runs: their list, each run's tenants, and a tenant's latest runs.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::maintenance::{Kind, State};
 use reeve_proto::v1::maintenance_service_client::MaintenanceServiceClient;
@@ -185,7 +185,7 @@ pub fn progress(visit: &Visit, run: &v1::Maintenance) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

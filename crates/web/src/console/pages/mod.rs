@@ -28,7 +28,7 @@ mod tenants;
 mod webhooks;
 
 use futures::future::BoxFuture;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use tonic::Status;
 
 use super::page::Page;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_convert::time;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1::{self, MovePhase};
 
 use crate::console::format::{self, path, with_query};
@@ -112,7 +112,7 @@ fn length(visit: &Visit, ms: u64) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -222,7 +222,7 @@ fn took(visit: &Visit, start: Option<prost_types::Timestamp>, end: Option<prost_
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

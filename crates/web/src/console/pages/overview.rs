@@ -1,6 +1,6 @@
 //! The overview: what needs attention, most urgent first.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
@@ -221,7 +221,7 @@ async fn open_operations(visit: &Visit) -> Result<Findings, Status> {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

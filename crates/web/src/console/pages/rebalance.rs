@@ -1,6 +1,6 @@
 //! The moves that would even out the groups' size and load.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;

@@ -1,6 +1,6 @@
 //! Rollouts: their waves, and each failed tenant with its error.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::rollout::State;
@@ -196,7 +196,7 @@ fn tenants(visit: &Visit, tenants: &[&v1::RolloutTenant]) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -85,7 +85,7 @@ fn reference(from: &str, target: &str, label: &str) -> Markup {
 mod tests {
     use std::collections::BTreeMap;
 
-    use reeve_domain::alert::Kind;
+    use reeve_domain::monitoring::alert::Kind;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Change streams: their list, and one stream.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1::cdc_service_client::CdcServiceClient;
 use reeve_proto::v1::{self, StreamState};
 use tonic::Status;
@@ -172,7 +172,7 @@ fn buttons(visit: &Visit, stream: &v1::Stream) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 //!
 //! Its settings are left out, because services may keep secrets in them.
 
-use reeve_domain::group::features::Feature;
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
+use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::tenant::{AccessMode, State};
@@ -238,7 +238,7 @@ async fn load(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The list of tenants. The registry searches, filters and sorts; this page shows one page of its answer.
 
-use reeve_domain::policy::Action;
+use reeve_domain::access::role::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
 use reeve_proto::v1::tenant::State;
@@ -190,7 +190,7 @@ fn load_cell(visit: &Visit, load: Option<&v1::tenant_overview::Load>) -> Markup 
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
+    use reeve_domain::access::role::Role;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use reeve_client::v1::manage_replication_request::{Action, Failover};
 use reeve_client::v1::{
     ManageReplicationRequest, MemberReplication, Operation, ReplicationStatus, operation,
 };
-use reeve_domain::replication::LEASE_MS;
+use reeve_domain::group::replication::LEASE_MS;
 use reeve_local::{Agent, Builder, Fleet, tenants, until};
 use tempfile::TempDir;
 

@@ -9,7 +9,7 @@ use reeve_client::v1::session_request::{Beat, Hello, Message as Up};
 use reeve_client::v1::session_response::Message as Down;
 use reeve_client::v1::{self, MemberRole, ReplicationPhase, ReplicationReport, replication_report};
 use reeve_client::{JoinToken, KeyRequest, join, request_id};
-use reeve_domain::replication::LEASE_MS;
+use reeve_domain::group::replication::LEASE_MS;
 use reeve_local::{Fleet, until};
 use reeve_pki::Credentials;
 

@@ -8,7 +8,7 @@ use reeve_chaos::mixed_version::{RELEASE, cluster};
 use reeve_client::v1::MemberRole;
 use reeve_client::v1::manage_replication_request::Action;
 use reeve_domain::Versions;
-use reeve_domain::version::OLDEST;
+use reeve_domain::cluster::version::OLDEST;
 use reeve_local::{Binaries, until};
 
 use super::fixture::{LoadedGroup, Primary, TIMEOUT, builder, onboard_load_tenants};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use reeve_client::grpc::reason;
 use reeve_client::v1::{ErrorReason, Operation};
-use reeve_domain::operation::{Goal, Kind, StepAssignee, steps};
+use reeve_domain::machine::operation::{Goal, Kind, StepAssignee, steps};
 use reeve_domain::values::Name;
 use reeve_local::{Builder, Fleet, tenants, until};
 

@@ -13,7 +13,7 @@ use reeve_client::v1::{
     CancelOperationRequest, Claim, DeleteTenantRequest, ErrorReason, GetCredentialRequest, GetTenantRequest,
     Operation, ResolveRequest, ScanIsolationRequest, SetAllowlistRequest, Step, claim, step,
 };
-use reeve_domain::operation::Kind;
+use reeve_domain::machine::operation::Kind;
 use reeve_local::{tenants, until};
 
 use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};

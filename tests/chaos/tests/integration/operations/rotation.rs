@@ -11,7 +11,7 @@ use reeve_client::v1::{
     GetOperationRequest, ListCredentialsRequest, Operation, RotateCredentialRequest, step,
 };
 use reeve_client::{Access, Fleet, Selector};
-use reeve_domain::operation::Kind;
+use reeve_domain::machine::operation::Kind;
 use reeve_local::tenants;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, Connection};

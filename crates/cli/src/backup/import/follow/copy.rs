@@ -13,7 +13,7 @@ use reeve_database::online::publication;
 use reeve_database::online::slot::{self, Start};
 use reeve_database::online::source::APPLICATION_NAME;
 use reeve_database::progress::Progress;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use sqlx::{Connection as _, PgConnection};
 use tokio::time::{Instant, sleep};
 

@@ -19,7 +19,7 @@ mod url;
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_domain::version::RELEASE_0_3;
+use reeve_domain::cluster::version::RELEASE_0_3;
 use serde::Serialize;
 
 use self::copy::Run;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use reeve_domain::group::replication::{LEASE_MS, Position, RENEW_EVERY_MS, Report, Role, StandbyStatus};
 use reeve_domain::ids::{Epoch, Revision};
-use reeve_domain::replication::{LEASE_MS, Position, RENEW_EVERY_MS, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 
 use super::postgres::{Lineage, Postgres, Process, Quorum, RECORD_BYTES, Record, lineage, lsn};

@@ -1,6 +1,6 @@
 //! The properties that every run must have.
 
-use reeve_domain::replication::{Cause, Decision, Durability, Phase, Transition};
+use reeve_domain::group::replication::{Cause, Decision, Durability, Phase, Transition};
 
 use super::HOSTS;
 use super::postgres::Record;

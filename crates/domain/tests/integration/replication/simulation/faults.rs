@@ -1,7 +1,7 @@
 //! Injects faults and operators' commands.
 
-use reeve_domain::replication::commands::{Action, switchover_target};
-use reeve_domain::replication::{Blocker, Decision, LEASE_MS, Phase, Report};
+use reeve_domain::group::replication::commands::{Action, switchover_target};
+use reeve_domain::group::replication::{Blocker, Decision, LEASE_MS, Phase, Report};
 
 use super::agent::Agent;
 use super::registry::{member_index, member_name};

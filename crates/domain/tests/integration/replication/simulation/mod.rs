@@ -15,7 +15,7 @@ use world::World;
 
 const SEEDS: u64 = 300;
 /// No group has more members. They are identified by their index.
-const HOSTS: usize = reeve_domain::replication::MEMBERS_MAX;
+const HOSTS: usize = reeve_domain::group::replication::MEMBERS_MAX;
 
 /// SplitMix64.
 struct Random(u64);

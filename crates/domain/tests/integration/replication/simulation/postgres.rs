@@ -1,6 +1,6 @@
 //! A model of one PostgreSQL instance: its WAL, streaming, and synchronous commit.
 
-use reeve_domain::replication::Lsn;
+use reeve_domain::group::replication::Lsn;
 
 use super::HOSTS;
 

@@ -1,11 +1,11 @@
 //! A model of the registry's leader, around the real planner.
 
 use reeve_domain::group::Group;
-use reeve_domain::ids::{Epoch, Revision, Stamp};
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{
     Decision, LEASE_EXPIRED_MS, Observation, Phase, Replication, Report, Role, Transition, plan,
 };
+use reeve_domain::ids::{Epoch, Revision, Stamp};
 use reeve_domain::values::Name;
 
 use super::HOSTS;

@@ -1,7 +1,7 @@
 //! Advances time, and carries reports, answers, WAL and commits between the hosts.
 
-use reeve_domain::replication::commands::Action;
-use reeve_domain::replication::{Durability, Report};
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{Durability, Report};
 
 use super::agent::{Bug, Host};
 use super::checks::{Commit, Violation};

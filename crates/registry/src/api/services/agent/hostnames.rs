@@ -72,7 +72,7 @@ fn is_own_machine(host: &str) -> bool {
 mod tests {
     use super::*;
     use reeve_domain::NodeId;
-    use reeve_domain::state::Node;
+    use reeve_domain::machine::state::Node;
 
     #[test]
     fn nobody_gets_a_certificate_in_anothers_name() {

@@ -7,7 +7,7 @@ mod session;
 mod side_queue;
 
 use futures::stream::BoxStream;
-use reeve_domain::access::JoinKind;
+use reeve_domain::access::principal::JoinKind;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::agent_service_server::AgentService;

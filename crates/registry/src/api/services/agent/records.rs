@@ -10,7 +10,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use reeve_convert::BadField;
 use reeve_convert::signed_record as signed;
-use reeve_domain::agent_record::{self, StatementBody};
+use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::group::Group;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};

@@ -13,12 +13,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{BoxStream, FuturesUnordered};
 use reeve_convert::{self as convert, TenantHealthReport as Fares};
-use reeve_domain::agent_record::StatementBody;
+use reeve_domain::cluster::agent_record::StatementBody;
+use reeve_domain::cluster::version;
 use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, external, updates};
-use reeve_domain::operation::{self, Direction};
-use reeve_domain::plan::operations;
+use reeve_domain::machine::operation::{self, Direction};
+use reeve_domain::tenant::{isolation, readiness};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State, health, isolation, version};
+use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
@@ -158,7 +159,7 @@ impl Session {
             let state = self.ctx.state();
             policy::authorize_role(&state, &self.call.caller, self.call.action())?;
             let mut open = BTreeSet::new();
-            for order in operations::orders_for(&state, &self.agent) {
+            for order in operation::plan::orders_for(&state, &self.agent) {
                 let Some(operation) = state.operations.get(&order.operation) else {
                     continue;
                 };
@@ -382,7 +383,8 @@ impl Session {
             Ok(mut report) => {
                 if let Some(operation::StepResult::BackupTaken(taken)) = &mut report.result {
                     // Nodes of release 0.2 know only the original store.
-                    taken.in_copy &= self.ctx.state().cluster.version >= reeve_domain::version::RELEASE_0_3;
+                    taken.in_copy &=
+                        self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
                 }
                 let permit = policy::for_step(&self.ctx.state(), &call.caller, &report)?;
                 let is_counted = operation::is_counted(&self.ctx.state(), &report);
@@ -452,7 +454,7 @@ impl Session {
             });
         }
         self.ctx.node.database_stats.report(measured).await;
-        let Some(order) = health::delta(&state, &self.agent, held, tried) else {
+        let Some(order) = readiness::delta(&state, &self.agent, held, tried) else {
             return Ok(());
         };
         tracing::info!(agent = %self.agent, changes = order.summary(), "tenant readiness changed");

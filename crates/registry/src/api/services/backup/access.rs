@@ -5,11 +5,12 @@
 //! while it has one of the tenant's backups to copy.
 
 use reeve_convert as convert;
-use reeve_domain::backup::{self, Store, store_copy};
-use reeve_domain::erasure;
+use reeve_domain::backup::{self, Store, store};
+use reeve_domain::cluster::keys;
 use reeve_domain::secret::Sealed;
+use reeve_domain::tenant::erasure;
 use reeve_domain::values::Name;
-use reeve_domain::{Refusal, State, keys};
+use reeve_domain::{Refusal, State};
 use reeve_keys::tenant_key;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -47,7 +48,7 @@ pub(crate) async fn key(
     let tenant = parse::tenant_id(&wire.tenant_id)?;
     let state = authorize(ctx, call, |state, agent| {
         let is_needed = backup::open_to(state, agent).any(|backup| backup.owner == tenant)
-            || store_copy::needs_key(state, agent, &tenant);
+            || store::copy::needs_key(state, agent, &tenant);
         is_needed && !erasure::erase::is_erased(state, &tenant)
     })
     .await?;
@@ -115,7 +116,7 @@ pub(super) fn copy_message(
     state: &State,
     store: &Store,
 ) -> Result<Option<v1::StoreAccess>, Status> {
-    let copy = store_copy::copy_of(state, &store.name);
+    let copy = store::copy::copy_of(state, &store.name);
     copy.map(|copy| store_message(authority, copy)).transpose()
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
+use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::{self, plan, switch};
-use reeve_domain::relocation::relocate;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
 use reeve_proto::error::{self, Reason};
@@ -41,7 +41,7 @@ pub(super) async fn start(
     }
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
     let measured_bytes = size(ctx, &tenant).await;
-    let mut order = relocate::Start {
+    let mut order = move_tenant::Start {
         tenant: tenant.clone(),
         operation: new_operation(),
         to,

@@ -1,8 +1,8 @@
 //! Gives agents the stores to test and to copy, records their reports, and shows a check's results.
 
 use reeve_convert::{self as convert, BadField, backup_store};
-use reeve_domain::backup::store_check::{self, Check};
-use reeve_domain::backup::{self, store, store_copy};
+use reeve_domain::backup::store::check::Check;
+use reeve_domain::backup::{self, store};
 use reeve_domain::{Command, Refusal, Stamp, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -60,7 +60,7 @@ pub(crate) async fn sync(
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let checks = checks.into_iter().filter(|r| state.store_checks.values().any(|c| c.id == r.check));
-    let copies = copies.into_iter().filter(|report| store_copy::is_news(&state, report));
+    let copies = copies.into_iter().filter(|report| store::copy::is_news(&state, report));
     let mut commands: Vec<_> = checks.map(backup::Command::ReportStoreCheck).collect();
     commands.extend(copies.map(backup::Command::ReportStoreCopy));
     for command in commands {
@@ -70,11 +70,11 @@ pub(crate) async fn sync(
 
     let (authority, now) = (&ctx.node.authority, controllers::now(&state));
     let mut response = v1::SyncStoresResponse::default();
-    for check in store_check::open_to(&state, &agent, now) {
+    for check in store::check::open_to(&state, &agent, now) {
         response.checks.push(check_order(authority, &state, check, now)?);
     }
     if wire.wants_copy_orders {
-        for order in store_copy::orders(&state, &agent, now) {
+        for order in store::copy::orders(&state, &agent, now) {
             response.copies.push(copy_order(authority, &state, &order, now)?);
         }
     }
@@ -100,7 +100,7 @@ fn check_order(
 fn copy_order(
     authority: &Authority,
     state: &State,
-    order: &store_copy::Order<'_>,
+    order: &store::copy::Order<'_>,
     now: Stamp,
 ) -> Result<v1::StoreCopyOrder, Status> {
     let archives = order.archives.iter().map(|archive| repository(authority, state, &archive.at));

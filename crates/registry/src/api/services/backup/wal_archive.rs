@@ -4,9 +4,9 @@ use reeve_convert::wal_archive as convert;
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
-use reeve_domain::erasure::erase;
-use reeve_domain::operation::{self, Task};
+use reeve_domain::machine::operation::{self, Task};
 use reeve_domain::relocation::whole_server::ServerRestore;
+use reeve_domain::tenant::erasure::erase;
 use reeve_domain::{Command, Operation, Refusal, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -94,7 +94,7 @@ pub(super) fn repository(
         keep_all: state
             .groups
             .get(&archive.group)
-            .is_some_and(|group| reeve_domain::integrity::guard::is_primary_damaged(state, group)),
+            .is_some_and(|group| reeve_domain::group::integrity::guard::is_primary_damaged(state, group)),
         copy: copy_message(authority, state, store)?,
         exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
         store_has_backups: erase::has_backups(state, &store.name),

@@ -3,8 +3,8 @@
 use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_domain::Command;
-use reeve_domain::cdc::command::{self, Action, Manage};
-use reeve_domain::cdc::{self, Order, Sink, Source, Spec};
+use reeve_domain::stream::cdc::command::{self, Action, Manage};
+use reeve_domain::stream::cdc::{self, Order, Sink, Source, Spec};
 use reeve_proto::{Rpc, v1};
 use tonic::Status;
 

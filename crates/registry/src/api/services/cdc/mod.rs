@@ -11,8 +11,9 @@ pub(crate) mod update;
 
 use reeve_convert as convert;
 use reeve_convert::BadField;
+use reeve_domain::Refusal;
+use reeve_domain::cluster::version;
 use reeve_domain::ids::StreamId;
-use reeve_domain::{Refusal, version};
 use reeve_proto::v1;
 use reeve_proto::v1::cdc_service_server::CdcService;
 use tonic::{Request, Response, Status};

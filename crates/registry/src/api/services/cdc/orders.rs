@@ -1,12 +1,12 @@
 //! Builds the orders for a primary's streams, within the size of one message.
 
 use prost::Message;
-use reeve_domain::cdc::edit::Earlier;
-use reeve_domain::cdc::ended::{self, Ended};
-use reeve_domain::cdc::status::{self, View};
-use reeve_domain::cdc::{self, EDIT_CAPABILITY, Spec};
 use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
+use reeve_domain::stream::cdc::edit::Earlier;
+use reeve_domain::stream::cdc::ended::{self, Ended};
+use reeve_domain::stream::cdc::status::{self, View};
+use reeve_domain::stream::cdc::{self, EDIT_CAPABILITY, Spec};
 use reeve_domain::{Stamp, State};
 use reeve_pki::connector::MESSAGE_BYTES_MAX;
 use reeve_proto::v1;

@@ -2,10 +2,10 @@
 
 use reeve_convert::time;
 use reeve_domain::State;
-use reeve_domain::cdc::report::lsn_text;
-use reeve_domain::cdc::status::{self, Phase, View};
-use reeve_domain::cdc::{Definition, Refused};
 use reeve_domain::ids::StreamId;
+use reeve_domain::stream::cdc::report::lsn_text;
+use reeve_domain::stream::cdc::status::{self, Phase, View};
+use reeve_domain::stream::cdc::{Definition, Refused};
 use reeve_proto::v1::{self, StreamState};
 use tonic::Status;
 

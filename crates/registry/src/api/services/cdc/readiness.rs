@@ -1,9 +1,9 @@
 //! Adds to a stream's status which standbys could not continue it, from their last reports to the leader.
 
-use reeve_domain::cdc::readiness;
-use reeve_domain::cdc::status::{Phase, Status, View};
-use reeve_domain::group::features::{self, Feature};
-use reeve_domain::replication::Role;
+use reeve_domain::group::external::features::{self, Feature};
+use reeve_domain::group::replication::Role;
+use reeve_domain::stream::cdc::readiness;
+use reeve_domain::stream::cdc::status::{Phase, Status, View};
 use reeve_domain::values::Name;
 
 use crate::api::context::HandlerContext;

@@ -2,8 +2,9 @@
 
 use prost::Message;
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::cdc::{self, RULES_BYTES_MAX, command};
-use reeve_domain::{Refusal, version};
+use reeve_domain::Refusal;
+use reeve_domain::cluster::version;
+use reeve_domain::stream::cdc::{self, RULES_BYTES_MAX, command};
 use reeve_proto::v1;
 use tonic::Status;
 

@@ -1,11 +1,11 @@
 //! Records a primary's reports on its streams, and gives it the streams to run.
 
 use reeve_convert as convert;
-use reeve_domain::cdc::report::{self, Observations, Observed};
-use reeve_domain::cdc::status::Phase;
-use reeve_domain::cdc::{Order, Position, ended};
 use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
+use reeve_domain::stream::cdc::report::{self, Observations, Observed};
+use reeve_domain::stream::cdc::status::Phase;
+use reeve_domain::stream::cdc::{Order, Position, ended};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Epoch, Refusal, State};
 use reeve_proto::error::{self, Reason};

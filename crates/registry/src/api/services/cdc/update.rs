@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use reeve_convert as convert;
 use reeve_convert::{BadField, time};
-use reeve_domain::cdc::edit::{self, Edit};
-use reeve_domain::cdc::{self, Order, Sink, Spec, command};
 use reeve_domain::ids::StreamId;
+use reeve_domain::stream::cdc::edit::{self, Edit};
+use reeve_domain::stream::cdc::{self, Order, Sink, Spec, command};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, State};
 use reeve_proto::v1;

@@ -4,8 +4,8 @@ pub(crate) mod node_status;
 pub(crate) mod save_snapshot;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::access::{JoinKind, NodeAddresses};
-use reeve_domain::command::AuditOnly;
+use reeve_domain::access::principal::{JoinKind, NodeAddresses};
+use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, NodeId, Refusal, Versions};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;

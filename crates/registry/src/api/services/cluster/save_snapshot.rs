@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use reeve_domain::command::AuditOnly;
+use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use reeve_domain::audit_store::regional;
+use reeve_domain::audit::store::regional;
 use reeve_domain::compliance::{Check, Outcome};
 use reeve_domain::values::Name;
 use reeve_domain::{State, Tenant};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::operation::Rotate;
+use reeve_domain::tenant::credential::Rotate;
 use reeve_domain::{Answer, Command, OperationId, TenantId};
 use reeve_proto::v1;
 use tonic::Status;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use reeve_convert as convert;
 use reeve_domain::ids::FindingId;
-use reeve_domain::isolation::Finding;
-use reeve_domain::operation::Scan;
+use reeve_domain::monitoring::health;
+use reeve_domain::tenant::isolation::{Finding, Scan};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, Command, OperationId, Refusal, State, TenantId, health};
+use reeve_domain::{Answer, Command, OperationId, Refusal, State, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::database_service_server::DatabaseService;
 use tonic::{Request, Response, Status};

@@ -1,10 +1,12 @@
 //! Creates, lists and revokes enrollment tokens.
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::identity::enrollment::{self, OidcRule};
+use reeve_domain::access::identity;
+use reeve_domain::access::identity::enrollment::{self, OidcRule};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::ca;
 use reeve_domain::ids::TokenId;
-use reeve_domain::policy::Role;
-use reeve_domain::{Command, State, ca, identity};
+use reeve_domain::{Command, State};
 use reeve_pki::{JoinToken, token};
 use reeve_proto::v1;
 use tonic::Status;

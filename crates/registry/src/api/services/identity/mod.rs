@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_convert::BadField;
+use reeve_domain::access::identity;
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::identity;
 use reeve_domain::{Command, State, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;

@@ -1,8 +1,8 @@
 //! People's names and addresses, and what a revoked person may still hold.
 
 use reeve_convert::{self as convert, time};
-use reeve_domain::identity::profile::{self, Profile};
-use reeve_domain::identity::{self, token};
+use reeve_domain::access::identity::profile::{self, Profile};
+use reeve_domain::access::identity::{self, token};
 use reeve_domain::{Command, Stamp, State};
 use reeve_proto::{error, v1};
 use tonic::Status;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::identity::session::{self, Kind, Session};
+use reeve_domain::access::identity;
+use reeve_domain::access::identity::session::{self, Kind, Session};
 use reeve_domain::ids::SessionId;
-use reeve_domain::{Command, State, identity};
+use reeve_domain::{Command, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::Instant;

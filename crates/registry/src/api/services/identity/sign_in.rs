@@ -2,12 +2,13 @@
 //! provider withdraws.
 
 use reeve_convert::{self as convert, time};
+use reeve_domain::access::identity::provider_session::{self, ProviderSession, Withdraw};
+use reeve_domain::access::identity::session::{self, CreateLink, Kind, RedeemLink};
+use reeve_domain::access::identity::{self, sso};
+use reeve_domain::access::role::Role;
+use reeve_domain::cluster::version;
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::identity::provider_session::{self, ProviderSession, Withdraw};
-use reeve_domain::identity::session::{self, CreateLink, Kind, RedeemLink};
-use reeve_domain::identity::{self, sso};
-use reeve_domain::policy::Role;
-use reeve_domain::{Command, State, version};
+use reeve_domain::{Command, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_web::session::{CALLBACK_PATH, LINK_PATH};

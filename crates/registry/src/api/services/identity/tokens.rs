@@ -1,7 +1,7 @@
 //! Creates, lists and revokes API tokens.
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::identity::{self, token};
+use reeve_domain::access::identity::{self, token};
 use reeve_domain::{Command, Refusal, State};
 use reeve_proto::v1;
 use reeve_proto::v1::api_token::State as TokenState;

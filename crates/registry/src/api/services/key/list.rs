@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reeve_convert::time;
 use reeve_domain::State;
-use reeve_domain::keys::{self, Kind, Provider, needs};
+use reeve_domain::cluster::keys::{self, Kind, Provider, needs};
 use reeve_proto::v1;
 
 pub(super) fn of(state: &State) -> v1::ListKeysResponse {

@@ -1,8 +1,8 @@
 //! Has one agent for each backup store write the current ring there, and encrypt its tenants' key objects again.
 
 use reeve_domain::backup::{Store, wal_archive};
-use reeve_domain::erasure::erase;
-use reeve_domain::keys::{self, Order, Ring};
+use reeve_domain::cluster::keys::{self, Order, Ring};
+use reeve_domain::tenant::erasure::erase;
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::tenant_key;
 use reeve_proto::{error, v1};

@@ -2,9 +2,9 @@
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;
-use reeve_domain::migration::template::{Build, Template};
-use reeve_domain::migration::{Order, rollout};
 use reeve_domain::schema::File;
+use reeve_domain::schema::migration::build_template::{Build, Template};
+use reeve_domain::schema::migration::{Order, rollout};
 use reeve_domain::tenant::Create;
 use reeve_proto::v1;
 use tonic::Status;

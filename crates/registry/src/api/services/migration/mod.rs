@@ -5,9 +5,9 @@ mod rollouts;
 mod schema_status;
 
 use reeve_convert::{self as convert, BadField, migration};
-use reeve_domain::migration::migrate::{self, Migrate};
-use reeve_domain::migration::{Order, change_channel, drift};
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
+use reeve_domain::schema::migration::migrate::{self, Migrate};
+use reeve_domain::schema::migration::{Order, change_channel, drift};
 use reeve_domain::{Answer, Command, OperationId};
 use reeve_proto::v1;
 use reeve_proto::v1::migration_service_server::MigrationService;

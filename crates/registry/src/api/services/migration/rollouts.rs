@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, migration};
+use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::RolloutId;
-use reeve_domain::migration::Order;
-use reeve_domain::migration::migrate::half_applied_advice;
-use reeve_domain::migration::rollout::{self, Action, Budget, Canary, Rollout, Selection, Stage};
-use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::migrations::{self, Decision};
-use reeve_domain::request::Key;
+use reeve_domain::machine::request::Key;
+use reeve_domain::schema;
+use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::migrate::half_applied_advice;
+use reeve_domain::schema::migration::plan::Decision;
+use reeve_domain::schema::migration::rollout::{self, Action, Budget, Canary, Rollout, Selection, Stage};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, State, Tenant};
 use reeve_proto::v1;
@@ -214,7 +215,8 @@ async fn detailed(
     let liveness = ctx.liveness().await.liveness;
     let mut shown = marked(state, found);
     if found.status == rollout::Status::Running
-        && let Decision::Wait(reason) = migrations::plan(state, found, &liveness, controllers::now(state))
+        && let Decision::Wait(reason) =
+            schema::migration::plan::plan(state, found, &liveness, controllers::now(state))
     {
         shown.detail = reason.to_string();
     }
@@ -241,7 +243,7 @@ async fn detailed(
 }
 
 fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v1::RolloutTenant {
-    use reeve_domain::plan::operations::{OperationDecision, decide_next};
+    use reeve_domain::machine::operation::plan::{OperationDecision, decide_next};
     let Some(operation) = state.holder(&tenant.id) else {
         return named(state, tenant);
     };
@@ -257,7 +259,7 @@ fn named(state: &State, tenant: &Tenant) -> v1::RolloutTenant {
         tenant_id: tenant.id.to_string(),
         slug: tenant.slug.to_string(),
         version: tenant.schema.applied,
-        version_name: reeve_domain::migration::versions::name(
+        version_name: reeve_domain::schema::migration::versions::name(
             state,
             &tenant.schema.channel,
             tenant.schema.applied,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use reeve_convert::{BadField, migration, time};
-use reeve_domain::migration::migrate::is_in_use;
-use reeve_domain::migration::{rollout, versions};
+use reeve_domain::schema::migration::migrate::is_in_use;
+use reeve_domain::schema::migration::{rollout, versions};
 use reeve_domain::values::Name;
 use reeve_domain::{State, Tenant, TenantId, schema};
 use reeve_proto::error::{self, Reason};

@@ -2,11 +2,11 @@
 //!
 //! It fails closed. The recipient is recorded as a holder until that process releases the credential.
 
-use reeve_domain::command::AuditOnly;
-use reeve_domain::credential::{Acknowledge, CredentialRead, NextCredential, Slot};
-use reeve_domain::operation::{self, DesiredChange};
-use reeve_domain::policy::{Action, Role};
-use reeve_domain::resolve::Trust;
+use reeve_domain::access::role::{Action, Role};
+use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::machine::operation::{self, DesiredChange};
+use reeve_domain::tenant::credential::{Acknowledge, CredentialRead, NextCredential, Slot};
+use reeve_domain::tenant::resolve::Trust;
 use reeve_domain::{Command, State, Tenant, digest, tenant};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{AcknowledgeCredentialRequest, GetCredentialRequest, GetCredentialResponse};

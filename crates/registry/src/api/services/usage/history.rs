@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use reeve_convert::{BadField, history as convert, time};
 use reeve_domain::group::Member;
-use reeve_domain::usage::history::{self, Point, marks};
+use reeve_domain::monitoring::history::{self, Point, marks};
 use reeve_domain::{State, Tenant, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;

@@ -6,8 +6,10 @@ mod rebalance;
 mod sync;
 
 use reeve_convert::usage as convert;
-use reeve_domain::usage::{limits, top};
-use reeve_domain::{Refusal, State, version};
+use reeve_domain::cluster::version;
+use reeve_domain::monitoring::top_tenants;
+use reeve_domain::tenant::limits;
+use reeve_domain::{Refusal, State};
 use reeve_proto::v1;
 use reeve_proto::v1::usage_service_server::UsageService;
 use tonic::{Request, Response, Status};
@@ -85,7 +87,8 @@ impl UsageService for UsageHandler {
                 && named.as_ref().is_none_or(|name| group.name == *name)
         });
         let usage = &self.ctx.node.usage;
-        let mut ranking = usage.with_reports(|reports| top::rank(&state, groups, reports, by, wall()));
+        let mut ranking =
+            usage.with_reports(|reports| top_tenants::rank(&state, groups, reports, by, wall()));
         ranking.tenants.retain(|(tenant, _)| grant.sees(&state, tenant));
         let shown = ranking.tenants.iter().take(limit as usize);
         let tenants = shown.map(|(tenant, load)| v1::TenantLoad {

@@ -2,7 +2,7 @@
 
 use reeve_convert::usage as convert;
 use reeve_domain::group::Group;
-use reeve_domain::operation::Task;
+use reeve_domain::machine::operation::Task;
 use reeve_domain::{Refusal, State, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -36,7 +36,7 @@ pub(super) async fn sync(
         response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
         let report = convert::report_from_wire(report);
         // A node of an earlier release could not read these statistics.
-        if group.primary == agent && state.cluster.version >= reeve_domain::version::RELEASE_0_3 {
+        if group.primary == agent && state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_3 {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             let limited = placed.filter(|id| state.tenant_limits.contains_key(*id));
             let loads = limited.filter_map(|id| report.databases.get_key_value(id));

@@ -2,8 +2,11 @@
 
 use reeve_convert as convert;
 use reeve_domain::backup::{self, policy, restore, store};
-use reeve_domain::migration::rollout;
-use reeve_domain::{alert, credential, group, operation, schema, tenant};
+use reeve_domain::machine::operation;
+use reeve_domain::monitoring::alert;
+use reeve_domain::schema::migration::rollout;
+use reeve_domain::tenant::{self, credential};
+use reeve_domain::{group, schema};
 
 use crate::watch;
 
@@ -32,7 +35,7 @@ fn the_limits_page_states_the_fixed_limits() {
         format!("| Addresses of a PostgreSQL server | {} |", group::ENDPOINTS_MAX),
         format!("| Labels and settings of a tenant | {} each", tenant::LABELS_MAX),
         format!("A group has at most {} [settings]", group::config::SETTINGS_MAX),
-        format!("one line of at most {} bytes", group::protected::VALUE_BYTES_MAX),
+        format!("one line of at most {} bytes", group::config::protected::VALUE_BYTES_MAX),
         format!("compressed | {} MiB, in at most {} chunks", schema::STORED_BYTES_MAX >> 20, schema::STORED_CHUNKS_MAX),
         format!("chunks of up to {} KiB |", schema::CHUNK_BYTES_MAX >> 10),
         format!("| pushed channels | {} |", schema::CHANNELS_MAX),

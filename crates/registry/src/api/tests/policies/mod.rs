@@ -14,7 +14,7 @@ mod webhooks;
 use std::collections::HashMap;
 
 use reeve_domain::audit::{self, RecordFields};
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::policy_service_client::PolicyServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
@@ -37,7 +37,7 @@ impl Fleet {
         let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
         let steps = steps
             .map(|goal| goal.as_str())
-            .chain([reeve_domain::cdc::CAPABILITY, reeve_domain::cdc::EDIT_CAPABILITY]);
+            .chain([reeve_domain::stream::cdc::CAPABILITY, reeve_domain::stream::cdc::EDIT_CAPABILITY]);
         let steps = steps.map(str::to_owned).collect();
         let mut agent = FakeAgent::dial_with(join_agent(&world, "vn-1").await, steps).await;
         wait_for(&world, |state| state.groups.values().any(|group| group.members[0].facts.postgres_up)).await;

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::extract::ConnectInfo;
-use reeve_domain::policy::{Action, Role};
+use reeve_domain::access::role::{Action, Role};
 use reeve_proto::Rpc;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use serde_json::Value;

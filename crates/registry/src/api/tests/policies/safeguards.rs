@@ -52,7 +52,7 @@ async fn no_policy_widens_a_services_scope_or_stops_an_agent() {
 
 #[tokio::test]
 async fn the_leader_evaluates_each_proposal_again() {
-    use reeve_domain::policy::Action;
+    use reeve_domain::access::role::Action;
     use reeve_domain::{Command, Refusal, TenantId};
 
     use crate::policy::{self, Caller};

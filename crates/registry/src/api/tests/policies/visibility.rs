@@ -1,6 +1,6 @@
 //! A tenant that a policy hides appears in no list, stream or log.
 
-use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
+use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_proto::Rpc;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
@@ -127,7 +127,7 @@ async fn an_alert_shows_no_hidden_tenant() {
     policy::propose(&fleet.world.node, permit, report, TIMEOUT).await.unwrap().outcome.unwrap();
     let acknowledge = v1::AcknowledgeAlertRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
-        alert: reeve_domain::alert::id(Kind::TenantsNotReady, "vn-1").to_string(),
+        alert: reeve_domain::monitoring::alert::id(Kind::TenantsNotReady, "vn-1").to_string(),
         note: "calling prod".into(),
         ..Default::default()
     };

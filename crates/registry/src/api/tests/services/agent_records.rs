@@ -1,7 +1,7 @@
 //! Which records an agent is sent, and which are not sent again.
 
 use futures::FutureExt;
-use reeve_domain::agent_record::StatementBody;
+use reeve_domain::cluster::agent_record::StatementBody;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, State, TenantId};
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;

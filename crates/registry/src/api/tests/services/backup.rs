@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::mask_service_client::MaskServiceClient;
@@ -23,7 +23,7 @@ pub(super) async fn start() -> (TestNode, FakeAgent, Channel) {
     let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     let mut agent = FakeAgent::dial_with(
         channel.clone(),
-        steps.map(Goal::as_str).chain([reeve_domain::mask::CAPABILITY]).map(str::to_owned).collect(),
+        steps.map(Goal::as_str).chain([reeve_domain::backup::mask::CAPABILITY]).map(str::to_owned).collect(),
     )
     .await;
     wait_for(&world, |state| state.groups.values().any(|group| group.members[0].facts.postgres_up)).await;

@@ -1,6 +1,6 @@
 //! An online move with fake agents: its plan, the inputs of its steps, the hold and the switch.
 
-use reeve_domain::operation::Goal;
+use reeve_domain::machine::operation::Goal;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use reeve_convert as convert;
-use reeve_domain::replication::{LEASE_MS, Lsn, Position, Report, Role, StandbyStatus};
+use reeve_domain::group::replication::{LEASE_MS, Lsn, Position, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision};
 use reeve_proto::v1::ReplicationPhase as Phase;

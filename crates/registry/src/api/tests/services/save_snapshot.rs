@@ -1,7 +1,7 @@
 //! Only an admin can save a snapshot, and the audit record is written first.
 
+use reeve_domain::access::role::Role;
 use reeve_domain::audit::decode;
-use reeve_domain::policy::Role;
 use reeve_proto::v1;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use tonic::Code;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use askama::Template;
 use reeve_convert::{history as convert, time};
 use reeve_domain::Stamp;
-use reeve_domain::usage::history::{INTERVAL_MS, INTERVALS, Metric, Point, clock};
+use reeve_domain::monitoring::history::{INTERVAL_MS, INTERVALS, Metric, Point, clock};
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, load_mark::Kind};
 use tonic::{Request, Status};
@@ -170,8 +170,8 @@ fn events(visit: &Visit, marks: &[v1::LoadMark]) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::policy::Role;
-    use reeve_domain::usage::Load;
+    use reeve_domain::access::role::Role;
+    use reeve_domain::group::usage::Load;
 
     use super::*;
 

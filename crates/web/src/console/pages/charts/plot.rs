@@ -1,6 +1,6 @@
 //! Turns a series into SVG paths. One unit of width is one interval, and the height runs from 100 (zero) up to 0.
 
-use reeve_domain::usage::history::{Figure, Metric};
+use reeve_domain::monitoring::history::{Figure, Metric};
 
 /// The paths of one chart. None of them crosses an interval without a value.
 #[derive(Debug, Default, PartialEq, Eq)]

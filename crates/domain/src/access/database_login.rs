@@ -1,0 +1,316 @@
+//! Database logins that belong to one principal and expire.
+//!
+//! The registry lists them, and the primary of each tenant's group makes PostgreSQL match the list. So a login follows
+//! its tenant through failovers, moves and restores. Its password is not stored.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::identity::session;
+use crate::access::role::Role;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::group::Group;
+use crate::ids::{LoginId, SessionId, Stamp, TenantId};
+use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant;
+use crate::values::Name;
+
+/// What an agent lists among its steps if it supports these logins.
+pub const CAPABILITY: &str = "personal_logins";
+/// How long a person's login may last.
+pub const PERSON_MS_MAX: u64 = 24 * 3_600_000;
+/// How long a service's login may last.
+pub const SERVICE_MS_MAX: u64 = 30 * PERSON_MS_MAX;
+/// Open logins of one principal for one tenant.
+pub const PER_TENANT_MAX: usize = 16;
+/// Open logins of one principal in one group. An agent gets its group's logins in one message.
+pub const PER_GROUP_MAX: usize = 2_000;
+/// Sessions of one login, unless its tenant's limit is lower.
+pub const CONNECTIONS_MAX: u32 = 5;
+
+/// One login.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Login {
+    pub id: LoginId,
+    pub tenant: TenantId,
+    /// The principal that asked for it.
+    pub owner: String,
+    /// The login ends if its owner gets another role.
+    pub owner_role: Role,
+    /// The sign-in that asked for it, and with which it ends. `None` for an enrolled certificate or an API token.
+    pub session: Option<SessionId>,
+    pub access: Access,
+    pub reason: String,
+    /// The SCRAM verifier of 256 random bits.
+    pub verifier: String,
+    pub created: Stamp,
+    pub expires: Stamp,
+    pub status: Status,
+}
+
+/// What a login may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    ReadOnly,
+    /// What the tenant's application may do.
+    ReadWrite,
+}
+
+/// What the primary last reported of a login.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Status {
+    Pending,
+    Ready,
+    /// Why PostgreSQL does not admit it for now.
+    Disabled(String),
+    /// It is read-only, but may be able to write through the functions that the text names.
+    ReadyWithWarning(String),
+}
+
+/// The commands about logins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Create(Box<Create>),
+    /// Ends one of the actor's own logins.
+    Release {
+        login: LoginId,
+    },
+    /// Ends any login of a tenant.
+    Revoke {
+        tenant: TenantId,
+        login: LoginId,
+    },
+    Report {
+        agent: Name,
+        statuses: BTreeMap<LoginId, Status>,
+    },
+}
+
+/// Creates a login for the actor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Create {
+    pub id: LoginId,
+    pub tenant: TenantId,
+    pub access: Access,
+    pub reason: String,
+    pub verifier: String,
+    pub duration_ms: u64,
+    /// The actor's, if it has signed in.
+    pub session: Option<SessionId>,
+}
+
+impl Create {
+    /// Returns the refusal that the actor would get now.
+    pub fn check(&self, state: &State, actor: &str) -> Result<(), Refusal> {
+        create(&mut state.clone(), state.clock, actor, self.clone()).map(drop)
+    }
+}
+
+impl Access {
+    /// As in the flags of `reeve psql`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Access::ReadOnly => "read-only",
+            Access::ReadWrite => "read-write",
+        }
+    }
+}
+
+/// The name of a login's PostgreSQL role. Every tenant of a server can list its roles, so this names no person.
+pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
+    let kind = match access {
+        Access::ReadOnly => "ro",
+        Access::ReadWrite => "rw",
+    };
+    format!("{tenant}_{kind}{}", id.digits())
+}
+
+/// A reason for disabling a login as it is stored. It may quote the name of a tenant's object.
+pub fn printable(why: &str) -> String {
+    why.chars().filter(|c| !c.is_control()).take(400).collect()
+}
+
+impl Login {
+    /// The name of its PostgreSQL role.
+    pub fn role(&self) -> String {
+        role(&self.tenant, self.access, &self.id)
+    }
+
+    /// Whether it has not expired, and its owner still has the rights with which it was created.
+    pub fn is_open(&self, state: &State, now: Stamp) -> bool {
+        let has_rights = state.principals.get(&self.owner).is_some_and(|owner| {
+            !owner.revoked
+                && owner.anew.is_none_or(|enrolled| enrolled < self.created)
+                && owner.role == self.owner_role
+                && owner.scope.holds(&self.tenant)
+        });
+        let is_signed_in = self.session.as_ref().is_none_or(|id| {
+            let known = state.identities.sessions.get(id);
+            known.is_some_and(|known| session::is_open(state, known, now))
+        });
+        now < self.expires && has_rights && is_signed_in && state.tenants.contains_key(&self.tenant)
+    }
+
+    fn is_in(&self, state: &State, group: &Name) -> bool {
+        let tenant = state.tenants.get(&self.tenant);
+        tenant.is_some_and(|tenant| tenant.placement.group == *group)
+    }
+}
+
+/// The open logins of a group's tenants.
+pub fn of_group<'a>(state: &'a State, group: &'a Name, now: Stamp) -> impl Iterator<Item = &'a Login> {
+    let all = state.logins.values();
+    all.filter(move |login| login.is_in(state, group) && login.is_open(state, now))
+}
+
+impl Order {
+    pub(crate) fn apply(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+    ) -> Result<(Change, Answer), Refusal> {
+        let ended = state.logins.values().filter(|login| !login.is_open(state, at));
+        for id in ended.map(|login| login.id.clone()).collect::<Vec<_>>() {
+            state.logins.remove(&id);
+        }
+        let change = match self {
+            Order::Create(order) => create(state, at, actor, *order),
+            Order::Release { login } => end(state, &login, |login| login.owner == actor),
+            Order::Revoke { tenant, login } => end(state, &login, |login| login.tenant == tenant),
+            Order::Report { agent, statuses } => Ok(report(state, &agent, statuses)),
+        }?;
+        Ok((change, Answer::Done))
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeTenant, CreateReadOnlyLogin, CreateReadWriteLogin, KnowSelf};
+        match self {
+            Order::Create(order) => {
+                let requirement = match order.access {
+                    Access::ReadOnly => on_tenant(CreateReadOnlyLogin, &order.tenant),
+                    Access::ReadWrite => on_tenant(CreateReadWriteLogin, &order.tenant),
+                };
+                Description::new(RELEASE_0_2, "login.create", requirement, Effect::Plain).detail(move || {
+                    format!(
+                        "{} {} as {} for {} s: {}",
+                        order.id,
+                        order.access.as_str(),
+                        role(&order.tenant, order.access, &order.id),
+                        order.duration_ms / 1_000,
+                        order.reason
+                    )
+                })
+            }
+            // The state machine checks that the login is the actor's.
+            Order::Release { login } =>
+                Description::new(RELEASE_0_2, "login.release", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || login.to_string()),
+            Order::Revoke { tenant, login } =>
+                Description::new(RELEASE_0_2, "login.revoke", on_tenant(ChangeTenant, tenant), Effect::Plain)
+                    .detail(move || login.to_string()),
+            Order::Report { agent, statuses } =>
+                Description::new(RELEASE_0_2, "login.report", Requirement::Agent(agent), Effect::Plain)
+                    .since_if(RELEASE_0_3, statuses.values().any(|status| matches!(status, Status::ReadyWithWarning(_))))
+                    .detail(move || format!("{} changed", statuses.len())),
+        }
+    }
+}
+
+fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+    let owner = state.principals.get(actor);
+    let owner_role = owner.ok_or_else(|| Refusal::Unauthenticated(actor.to_owned()))?.role;
+    let (longest_ms, longest) = match owner_role {
+        Role::Service => (SERVICE_MS_MAX, "30 days"),
+        _ => (PERSON_MS_MAX, "24 hours"),
+    };
+    if !(1_000..=longest_ms).contains(&order.duration_ms) {
+        return Err(Refusal::field("duration", format!("must be 1 second to {longest}")));
+    }
+    if state.logins.contains_key(&order.id) {
+        return Err(Refusal::AlreadyExists(format!("login {}", order.id)));
+    }
+    let tenant = state.tenant(&order.tenant)?;
+    if tenant.status != tenant::Status::Active || tenant.dispute.is_some() {
+        return Err(tenant.wrong_state("a login needs a tenant that is served; see `reeve tenant status`"));
+    }
+    let group = state.group(&tenant.placement.group)?;
+    if group.fenced {
+        return Err(tenant.wrong_state("its group is fenced; see `reeve group get`"));
+    }
+    check_agents(group)?;
+    let own = || of_group(state, &group.name, at).filter(|login| login.owner == actor);
+    let for_tenant = own().filter(|login| login.tenant == tenant.id).count();
+    if for_tenant >= PER_TENANT_MAX || own().count() >= PER_GROUP_MAX {
+        return Err(tenant.wrong_state(&format!(
+            "you may have {PER_TENANT_MAX} open logins for it, and {PER_GROUP_MAX} in its group; use one of them, or \
+             end some with `reeve db-login revoke`"
+        )));
+    }
+    // It does not outlast the credential that asked for it.
+    let session = order.session.as_ref().and_then(|id| state.identities.sessions.get(id));
+    let token = state.identities.tokens.get(actor);
+    let limits = session.map(|session| session.expires).into_iter().chain(token.map(|token| token.expires));
+    let expires = limits.fold(at.plus_millis(order.duration_ms), Stamp::min);
+    let change = Change::tenant(&order.tenant);
+    let login = Login {
+        id: order.id.clone(),
+        tenant: order.tenant,
+        owner: actor.to_owned(),
+        owner_role,
+        access: order.access,
+        reason: order.reason,
+        verifier: order.verifier,
+        created: at,
+        expires,
+        session: order.session,
+        status: Status::Pending,
+    };
+    state.logins.insert(order.id, login);
+    Ok(change)
+}
+
+/// A standby with an older agent would report the roles as findings once it is promoted, and never remove them.
+fn check_agents(group: &Group) -> Result<(), Refusal> {
+    let mut members = group.members.iter();
+    match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
+        Some(old) => Err(Refusal::AgentTooOld { agent: old.name.clone(), step: CAPABILITY.to_owned() }),
+        None => Ok(()),
+    }
+}
+
+fn end(state: &mut State, id: &LoginId, may_end: impl Fn(&Login) -> bool) -> Result<Change, Refusal> {
+    let login = state.logins.remove(id).filter(may_end);
+    login.map(|login| Change::tenant(&login.tenant)).ok_or_else(|| not_found(id))
+}
+
+fn not_found(id: &LoginId) -> Refusal {
+    let why = format!("{id} is not an open login that you may end; `reeve db-login ls` lists the open ones");
+    Refusal::field("login", why)
+}
+
+fn report(state: &mut State, agent: &Name, statuses: BTreeMap<LoginId, Status>) -> Change {
+    let group = state.group_of_agent(agent);
+    let group = group.filter(|group| state.is_primary(group, agent));
+    let Some(group) = group.map(|group| group.name.clone()) else {
+        return Change::none();
+    };
+    let mut change = Change::none();
+    for (id, status) in statuses {
+        let known = state.logins.get(&id);
+        let known = known.filter(|login| login.is_in(state, &group) && login.status != status);
+        if let Some(login) = known.cloned() {
+            state.logins.insert(id, Login { status, ..login });
+            change = Change::of(format!("logins/{group}"));
+        }
+    }
+    change
+}

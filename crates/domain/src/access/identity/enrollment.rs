@@ -1,0 +1,208 @@
+//! Enrollment tokens: join tokens that any number of an application's replicas can use, until they are revoked.
+//!
+//! All replicas are one principal, which is created with the token. Enrolling never changes it, because that would
+//! refuse the other replicas' calls in progress.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::principal;
+use crate::access::role::{Role, Scope};
+use crate::cluster::ca;
+use crate::digest::{self, Hash};
+use crate::ids::{Stamp, TenantId, TokenId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// The most tokens that are stored.
+pub const TOKENS_MAX: usize = 1_000;
+
+/// An enrollment token. Its principal holds the role and the tenants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EnrollmentToken {
+    pub principal: String,
+    pub secret_hash: Hash,
+    pub oidc: Option<OidcRule>,
+    /// The root certificates that its text pins, as [`root_hash`] returns them.
+    pub roots: BTreeSet<Hash>,
+    pub creator: String,
+    pub created: Stamp,
+    pub last_used: Option<Stamp>,
+}
+
+/// The OIDC token that a replica must present as well.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OidcRule {
+    pub issuer: String,
+    pub audience: String,
+    pub subjects: BTreeSet<String>,
+    /// The issuer's public keys, as a JWKS document. Empty: the nodes fetch them.
+    pub jwks: String,
+    /// The CAs to trust when fetching. Empty: the public ones.
+    pub ca_pem: String,
+}
+
+/// Creates an enrollment token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Create {
+    pub id: TokenId,
+    pub secret_hash: Hash,
+    pub role: Role,
+    pub name: Name,
+    /// Empty means all.
+    pub tenants: BTreeSet<TenantId>,
+    pub oidc: Option<OidcRule>,
+    pub roots: BTreeSet<Hash>,
+}
+
+/// Records that a replica enrolls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Enroll {
+    pub id: TokenId,
+    pub secret_hash: Hash,
+    /// The subject of the OIDC token that the proposing node has verified.
+    pub subject: Option<String>,
+}
+
+impl EnrollmentToken {
+    /// Whether a replica with this token trusts nodes whose certificates are under that root.
+    pub fn pins(&self, root_pem: &str) -> bool {
+        self.roots.contains(&root_hash(root_pem))
+    }
+}
+
+impl Create {
+    pub(super) fn summary(&self) -> String {
+        let tenants = match self.tenants.len() {
+            0 => "all".to_owned(),
+            count => count.to_string(),
+        };
+        let issuer = self.oidc.as_ref().map(|rule| format!(", OIDC issuer: {}", rule.issuer));
+        format!("{}, {}, tenants: {tenants}{}", self.id, self.role.as_str(), issuer.unwrap_or_default())
+    }
+}
+
+impl Enroll {
+    pub(super) fn summary(&self) -> String {
+        match &self.subject {
+            Some(subject) => format!("{}, as {subject}", self.id),
+            None => self.id.to_string(),
+        }
+    }
+}
+
+pub fn root_hash(root_pem: &str) -> Hash {
+    digest::of_bytes(&[root_pem.trim().as_bytes()])
+}
+
+/// The tokens that would stop working if the other root of a rotation began to issue.
+pub(crate) fn without_other_root(state: &State, rotation: &ca::Rotation) -> Vec<ca::Behind> {
+    let tokens = state.identities.enrollment_tokens.iter();
+    let outdated = tokens.filter(|(_, token)| !token.pins(&rotation.other.root_pem));
+    let behind = outdated.filter_map(|(id, token)| {
+        let role = state.principals.get(&token.principal)?.role;
+        Some(ca::Behind::EnrollmentToken { id: id.clone(), role })
+    });
+    behind.collect()
+}
+
+/// Whether replicas can enroll as this principal.
+pub(crate) fn has_token(state: &State, principal: &str) -> bool {
+    state.identities.enrollment_tokens.values().any(|token| token.principal == principal)
+}
+
+/// Refuses other tenants for a principal that is in use, since its tokens and certificates would get them too.
+pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) -> Result<(), Refusal> {
+    let is_same = match (state.principals.get(principal).map(|known| &known.scope), scope) {
+        (Some(Scope::Tenants(old)), Scope::Tenants(new)) => {
+            old.symmetric_difference(new).all(|id| !state.tenants.contains_key(id))
+        }
+        (old, new) => old == Some(new),
+    };
+    let why = || format!("differ from those of {principal}; name the same tenants, or choose another name");
+    is_same.then_some(()).ok_or_else(|| Refusal::field("tenants", why()))
+}
+
+pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+    if let Some(known) = state.identities.enrollment_tokens.get(&order.id) {
+        // The same proposal can be committed twice when the leader changes.
+        return match known.secret_hash == order.secret_hash {
+            true => Ok(Change::none()),
+            false => Err(Refusal::AlreadyExists(format!("enrollment token {}", order.id))),
+        };
+    }
+    if state.identities.enrollment_tokens.len() >= TOKENS_MAX {
+        return Err(Refusal::field(
+            "name",
+            format!("{TOKENS_MAX} enrollment tokens exist; revoke unused ones"),
+        ));
+    }
+    let kind = match order.role {
+        Role::Service => "svc",
+        Role::Operator if order.tenants.is_empty() => "person",
+        Role::Operator => return Err(Refusal::field("tenants", "is for services only")),
+        _ => return Err(Refusal::field("role", "must be service or operator")),
+    };
+    order.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))?;
+    let principal = format!("spiffe://{}/{kind}/{}", state.cluster.name, order.name);
+    let scope = match order.tenants.is_empty() {
+        true => Scope::Fleet,
+        false => Scope::Tenants(order.tenants),
+    };
+    match state.principals.get(&principal) {
+        Some(known) if known.role != order.role => {
+            return Err(Refusal::AlreadyExists(format!("{principal} as {}", known.role.as_str())));
+        }
+        Some(known) if !known.revoked => check_same_scope(state, &principal, &scope)?,
+        _ => {
+            state.identities.inviters.remove(&principal);
+            principal::admit(state, at, &principal, order.role, scope);
+        }
+    }
+    state.identities.inviters.entry(principal.clone()).or_default().insert(actor.to_owned());
+    let token = EnrollmentToken {
+        principal,
+        secret_hash: order.secret_hash,
+        oidc: order.oidc,
+        roots: order.roots,
+        creator: actor.to_owned(),
+        created: at,
+        last_used: None,
+    };
+    let change = change_of(&token);
+    state.identities.enrollment_tokens.insert(order.id, token);
+    Ok(change)
+}
+
+pub(super) fn enroll(state: &mut State, at: Stamp, order: &Enroll) -> Result<Change, Refusal> {
+    let token = state.identities.enrollment_tokens.get_mut(&order.id).ok_or(Refusal::TokenInvalid)?;
+    let is_met =
+        |rule: &OidcRule| order.subject.as_ref().is_some_and(|subject| rule.subjects.contains(subject));
+    if token.secret_hash != order.secret_hash || !token.oidc.as_ref().is_none_or(is_met) {
+        return Err(Refusal::TokenInvalid);
+    }
+    token.last_used = Some(at);
+    Ok(change_of(token))
+}
+
+pub(super) fn revoke(state: &mut State, id: &TokenId) -> Result<Change, Refusal> {
+    let token = state.identities.enrollment_tokens.remove(id);
+    let unknown = || Refusal::PrincipalNotFound(format!("with the enrollment token {id}"));
+    token.map(|_| Change::of(format!("token/{id}"))).ok_or_else(unknown)
+}
+
+/// For a principal that is being revoked, which must not be able to enroll again.
+pub(crate) fn revoke_all(state: &mut State, principal: &str) {
+    let tokens = std::mem::take(&mut state.identities.enrollment_tokens).into_iter();
+    state.identities.enrollment_tokens = tokens.filter(|(_, token)| token.principal != principal).collect();
+}
+
+fn change_of(token: &EnrollmentToken) -> Change {
+    Change::of(format!("principal/{}", token.principal))
+}

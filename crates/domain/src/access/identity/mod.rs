@@ -1,0 +1,219 @@
+//! API tokens, enrollment tokens, sessions, and the people who use single sign-on.
+//!
+//! | Principal | Holds | Created by |
+//! |---|---|---|
+//! | `person/NAME` | a certificate that renews itself, and browser sessions | a join token |
+//! | `sso/NAME` | sessions only, one of which may be a certificate | the first sign-in |
+//! | `token/NAME` | one bearer token | an admin |
+//!
+//! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes of
+//! their secrets are stored. The provider's refresh tokens are stored encrypted.
+
+pub mod enrollment;
+pub mod profile;
+pub mod provider_session;
+pub mod session;
+pub mod sso;
+pub mod token;
+
+use std::collections::BTreeSet;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::access::role::Role;
+use crate::cluster::version::{self, RELEASE_0_2, RELEASE_0_3};
+use crate::ids::{SessionId, Stamp, TokenId};
+use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+
+/// All that this module adds to State.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Identities {
+    /// By principal, which holds the role and the tenants.
+    pub tokens: OrdMap<String, token::ApiToken>,
+    pub sessions: OrdMap<SessionId, session::Session>,
+    /// The people who have used single sign-on, by principal.
+    pub people: OrdMap<String, sso::Person>,
+    /// The creator of each open join token for a person or a service.
+    pub invitations: OrdMap<TokenId, String>,
+    /// For each enrolled person and service, the creators of the join tokens that it enrolled with.
+    pub inviters: OrdMap<String, BTreeSet<String>>,
+    /// Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub enrollment_tokens: OrdMap<TokenId, enrollment::EnrollmentToken>,
+    /// People's names and addresses, by principal. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub profiles: OrdMap<String, profile::Profile>,
+    /// The addresses that each principal had before. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub former_emails: OrdMap<String, BTreeSet<String>>,
+    /// For the sessions that single sign-on started. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
+    /// Who entered each principal's present address, unless the provider sent it. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub email_setters: OrdMap<String, BTreeSet<String>>,
+    /// When each person was refused, until they sign in again. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub refused: OrdMap<String, Stamp>,
+}
+
+impl Identities {
+    pub fn is_empty(&self) -> bool {
+        *self == Identities::default()
+    }
+}
+
+/// A change to tokens or sessions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Command {
+    CreateToken(token::Create),
+    CreateLink(session::CreateLink),
+    RedeemLink(session::RedeemLink),
+    SignIn(sso::SignIn),
+    /// Postpones the idle limit of one of the actor's sessions.
+    Touch(SessionId),
+    /// Ends one of the actor's sessions, or all of them.
+    SignOut(Option<SessionId>),
+    /// Ends any person's session.
+    EndSession(SessionId),
+    /// Lets this revoked principal use single sign-on again.
+    Reinstate(String),
+    CreateEnrollmentToken(Box<enrollment::Create>),
+    Enroll(enrollment::Enroll),
+    RevokeEnrollmentToken(TokenId),
+    UpdateProfile(profile::Update),
+    Withdraw(provider_session::Withdraw),
+    Refresh(provider_session::Refresh),
+}
+
+impl Command {
+    pub(crate) fn apply(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+    ) -> Result<(Change, Answer), Refusal> {
+        let change = match self {
+            Command::CreateToken(order) => token::create(state, at, actor, order)?,
+            Command::CreateLink(order) => session::create_link(state, at, actor, &order)?,
+            Command::RedeemLink(order) => session::redeem_link(state, at, &order)?,
+            Command::SignIn(order) => sso::sign_in(state, at, order)?,
+            Command::Touch(id) => session::touch(state, at, actor, &id),
+            Command::SignOut(id) => session::sign_out(state, actor, id.as_ref()),
+            Command::EndSession(id) => session::end(state, &id),
+            Command::Reinstate(principal) => sso::reinstate(state, at, &principal)?,
+            Command::CreateEnrollmentToken(order) => enrollment::create(state, at, actor, *order)?,
+            Command::Enroll(order) => enrollment::enroll(state, at, &order)?,
+            Command::RevokeEnrollmentToken(id) => enrollment::revoke(state, &id)?,
+            Command::UpdateProfile(order) => profile::update(state, actor, order)?,
+            Command::Withdraw(order) => order.apply(state, at),
+            Command::Refresh(order) => order.apply(state, at),
+        };
+        Ok((change, Answer::Done))
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeAccess, KnowSelf};
+        match self {
+            Command::CreateToken(order) => {
+                let effect = Effect::Credential(order.role, &order.tenants);
+                Description::new(RELEASE_0_2, "api_token.create", on_fleet(ChangeAccess), effect)
+                    .detail(move || order.summary())
+            }
+            Command::CreateLink(order) =>
+                Description::new(RELEASE_0_2, "session.link", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || session::id_of(&order.secret_hash).to_string()),
+            // The state machine verifies the link.
+            Command::RedeemLink(order) =>
+                Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
+                    .detail(move || order.summary()),
+            // The proposing node has verified an ID token.
+            Command::SignIn(order) =>
+                Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
+                    .since_if(RELEASE_0_3, order.details.is_some())
+                    .detail(move || order.summary()),
+            Command::Touch(_) =>
+                Description::new(RELEASE_0_2, "session.use", on_fleet(KnowSelf), Effect::Plain),
+            Command::SignOut(id) =>
+                Description::new(RELEASE_0_2, "session.sign_out", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || if id.is_none() { "all sessions" } else { "" }.to_owned()),
+            Command::EndSession(_) =>
+                Description::new(RELEASE_0_2, "session.end", on_fleet(ChangeAccess), Effect::Plain),
+            Command::Reinstate(_) =>
+                Description::new(RELEASE_0_2, "principal.reinstate", on_fleet(ChangeAccess), Effect::Plain),
+            Command::CreateEnrollmentToken(order) => {
+                let effect = Effect::Credential(order.role, &order.tenants);
+                Description::new(RELEASE_0_3, "enrollment_token.create", on_fleet(ChangeAccess), effect)
+                    .detail(move || order.summary())
+            }
+            Command::Enroll(order) =>
+                Description::new(RELEASE_0_3, "enrollment_token.use", Requirement::Token, Effect::Plain)
+                    .detail(move || order.summary()),
+            Command::RevokeEnrollmentToken(_) =>
+                Description::new(RELEASE_0_3, "enrollment_token.revoke", on_fleet(ChangeAccess), Effect::Plain),
+            Command::UpdateProfile(order) =>
+                Description::new(RELEASE_0_3, "principal.update", on_fleet(ChangeAccess), Effect::Plain)
+                    .detail(move || order.profile.to_string()),
+            Command::Withdraw(order) =>
+                Description::new(RELEASE_0_3, "session.withdraw", Requirement::Provider, Effect::Plain)
+                    .detail(move || order.summary()),
+            Command::Refresh(_) =>
+                Description::new(RELEASE_0_3, "session.refresh", Requirement::Pilot, Effect::Plain),
+        }
+    }
+}
+
+/// Whether a principal enrolled with a join token. Only such an admin keeps access when tokens expire and the identity
+/// provider is down.
+pub fn is_enrolled(state: &State, principal: &str) -> bool {
+    !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
+}
+
+/// The principals that may hold this one's credential because they created it: an API token's creator, the creators of
+/// the join tokens that it enrolled with, and theirs in turn. Join tokens from before cluster version 10 have none.
+pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {
+    let direct = |id: &str| -> Vec<&'a str> {
+        let of_token = state.identities.tokens.get(id).map(|token| &token.creator);
+        let inviters = state.identities.inviters.get(id).into_iter().flatten();
+        inviters.chain(of_token).map(String::as_str).collect()
+    };
+    let mut found = BTreeSet::new();
+    let mut pending = direct(principal);
+    while let Some(creator) = pending.pop() {
+        if found.insert(creator) {
+            pending.extend(direct(creator));
+        }
+    }
+    found
+}
+
+/// Records who created a join token, and forgets the tokens that are gone.
+pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
+    let token = state.tokens.get(id);
+    let is_host = token.is_none_or(|token| matches!(token.role, Role::Node | Role::Agent));
+    if is_host || state.cluster.version < version::RELEASE_0_2 {
+        return;
+    }
+    let known = std::mem::take(&mut state.identities.invitations).into_iter();
+    let mut open: OrdMap<TokenId, String> = known.filter(|(id, _)| state.tokens.contains_key(id)).collect();
+    open.insert(id.clone(), actor.to_owned());
+    state.identities.invitations = open;
+}
+
+/// Records whose join token a principal enrolls with. Earlier inviters remain unless it was revoked, because their
+/// certificates still work.
+pub(crate) fn note_enrollment(state: &mut State, id: &TokenId, principal: &str) {
+    if state.principals.get(principal).is_some_and(|known| known.revoked) {
+        state.identities.inviters.remove(principal);
+    }
+    if let Some(inviter) = state.identities.invitations.remove(id) {
+        let inviters = state.identities.inviters.entry(principal.to_owned());
+        inviters.or_default().insert(inviter);
+    }
+}

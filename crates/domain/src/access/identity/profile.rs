@@ -1,0 +1,173 @@
+//! People's names and e-mail addresses, and which principals belong to one person.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::version;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+
+/// The longest name or address.
+pub const TEXT_BYTES_MAX: usize = 256;
+/// The most earlier addresses of one principal. The oldest stay, so that changing it often does not erase them.
+const FORMER_EMAILS_MAX: usize = 16;
+
+/// What the identity provider or an admin calls a person. People may be able to choose these, so they grant nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Profile {
+    pub display_name: String,
+    /// In lower case.
+    pub email: String,
+}
+
+/// `NAME <ADDRESS>`, or the one that is known.
+impl fmt::Display for Profile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.display_name.as_str(), self.email.as_str()) {
+            (only, "") | ("", only) => f.write_str(only),
+            (name, email) => write!(f, "{name} <{email}>"),
+        }
+    }
+}
+
+/// An admin's change to a profile. An empty field keeps its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Update {
+    pub principal: String,
+    pub profile: Profile,
+}
+
+/// Whether a text has the form `LOCAL@DOMAIN`.
+pub fn is_email(text: &str) -> bool {
+    let is_odd = |c: char| c.is_whitespace() || c.is_control() || "@<>,*".contains(c);
+    let is_part = |part: &str| !part.is_empty() && !part.contains(is_odd);
+    let parts = text.split_once('@');
+    text.len() <= TEXT_BYTES_MAX && parts.is_some_and(|(local, domain)| is_part(local) && is_part(domain))
+}
+
+/// A principal's id without its cluster, as in `person/ann`. Other text is returned as it is.
+pub fn short_id(id: &str) -> &str {
+    let rest = id.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/'));
+    rest.map_or(id, |(_, short)| short)
+}
+
+/// Whether an id, with or without its cluster, is a person's.
+pub fn is_person(id: &str) -> bool {
+    matches!(short_id(id).split_once('/'), Some(("person" | "sso", _)))
+}
+
+/// A principal's present and earlier addresses.
+pub fn emails<'a>(state: &'a State, id: &str) -> BTreeSet<&'a str> {
+    let present = state.identities.profiles.get(id).map(|profile| &profile.email);
+    let former = state.identities.former_emails.get(id).into_iter().flatten();
+    let all = former.chain(present).map(String::as_str);
+    all.filter(|email| !email.is_empty()).collect()
+}
+
+/// Whether two principals have ever had the same address.
+pub fn is_same_person(state: &State, one: &str, other: &str) -> bool {
+    !emails(state, one).is_disjoint(&emails(state, other))
+}
+
+/// The creator of an API token, or else the principal itself.
+pub fn holder<'a>(state: &'a State, id: &'a str) -> &'a str {
+    let token = state.identities.tokens.get(id);
+    token.map_or(id, |token| &token.creator)
+}
+
+/// Refuses an approver who is, or may be, the requester under another identity.
+pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str) -> Result<(), Refusal> {
+    if state.cluster.version < version::RELEASE_0_3 {
+        return Ok(());
+    }
+    let person = holder(state, requester);
+    let uses_sso = |id: &str| state.identities.people.contains_key(id);
+    // Most holders of an enrolled certificate also have an account at the provider.
+    let may_be_one = is_person(person) && uses_sso(approver) != uses_sso(person);
+    let unknown = [approver, person].into_iter().find(|id| emails(state, id).is_empty());
+    let pair = [approver, person];
+    let is_party =
+        |id: &String| pair.iter().any(|party| id.as_str() == *party || is_same_person(state, id, party));
+    let self_declared = pair.into_iter().find(|id| {
+        let setters = state.identities.email_setters.get(*id);
+        setters.is_some_and(|setters| setters.iter().all(is_party))
+    });
+    let mut inviters = super::creators(state, approver).into_iter();
+    let why = if is_same_person(state, approver, person) {
+        format!(
+            "{} has had your e-mail address, so this is your own request; ask another person",
+            short_id(person)
+        )
+    } else if inviters.any(|inviter| is_same_person(state, inviter, requester)) {
+        "another identity of the requester enrolled yours; ask another person".to_owned()
+    } else if let Some(id) = unknown.filter(|_| may_be_one).map(short_id) {
+        format!(
+            "{id} has no e-mail address, so you and the requester may be one person; a third admin can run \
+             `reeve principal edit {id} --email ADDRESS`"
+        )
+    } else if let Some(id) = self_declared.filter(|_| may_be_one).map(short_id) {
+        format!(
+            "you or the requester entered the address of {id}, so you may be one person; a third admin can \
+             confirm it with `reeve principal edit {id} --email ADDRESS`"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Forbidden(why))
+}
+
+pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Change, Refusal> {
+    if !state.principals.contains_key(&order.principal) {
+        return Err(Refusal::PrincipalNotFound(order.principal));
+    }
+    if !is_person(&order.principal) {
+        return Err(Refusal::field("principal_id", "is not a person"));
+    }
+    let is_noted = note_setter(state, actor, &order);
+    let change = store(state, &order.principal, order.profile);
+    Ok(match is_noted {
+        true => Change::of(format!("principal/{}", order.principal)),
+        false => change,
+    })
+}
+
+/// Records who entered or confirmed an address, and returns whether that is new. A token stands for its creator.
+fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
+    let (id, email) = (&order.principal, &order.profile.email);
+    if email.is_empty() {
+        return false;
+    }
+    let setter = holder(state, actor).to_owned();
+    let known = &mut state.identities;
+    if known.profiles.get(id).is_none_or(|before| before.email != *email) {
+        known.email_setters.insert(id.clone(), BTreeSet::new());
+    }
+    known.email_setters.get_mut(id).is_some_and(|setters| setters.insert(setter))
+}
+
+/// An empty field keeps its value.
+pub(super) fn store(state: &mut State, id: &str, given: Profile) -> Change {
+    let before = state.identities.profiles.get(id).cloned().unwrap_or_default();
+    let or = |given: String, before: &str| {
+        if given.is_empty() { before.to_owned() } else { given }
+    };
+    let profile = Profile {
+        display_name: or(given.display_name, &before.display_name),
+        email: or(given.email, &before.email),
+    };
+    if profile == before {
+        return Change::none();
+    }
+    if profile.email != before.email && !before.email.is_empty() {
+        let former = state.identities.former_emails.entry(id.to_owned()).or_default();
+        if former.len() < FORMER_EMAILS_MAX {
+            former.insert(before.email);
+        }
+    }
+    state.identities.profiles.insert(id.to_owned(), profile);
+    Change::of(format!("principal/{id}"))
+}

@@ -1,0 +1,152 @@
+//! Ties a session to its sign-in at the identity provider, so that it ends when the provider withdraws the person.
+
+use serde::{Deserialize, Serialize};
+
+use super::session::{self, Session};
+use crate::access::policy::approval;
+use crate::digest::Hash;
+use crate::ids::{SessionId, Stamp};
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+
+/// The provider's side of one session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProviderSession {
+    /// Of the issuer and the client id. The refresh token is sent to no other.
+    pub client: Hash,
+    /// Of the issuer and the claim `sid`.
+    pub sid: Option<Hash>,
+    /// When the first ID token was issued, in seconds by the provider's clock.
+    pub issued_s: u64,
+    /// Without one, the provider cannot be asked again.
+    pub refresh_token: Option<Sealed>,
+    /// When the provider last confirmed the person.
+    pub confirmed: Stamp,
+    /// The user info listed groups at the sign-in, so a later answer without them means that there are none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub groups_in_user_info: bool,
+}
+
+/// Ends sessions because of the provider's answer. Their database logins end with them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Withdraw {
+    pub principal: String,
+    pub sessions: Vec<SessionId>,
+    pub why: String,
+    /// The person is refused, not only signed out. The approvals that they gave expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
+}
+
+/// Records that the provider accepted a session's refresh token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Refresh {
+    pub session: SessionId,
+    /// Set if the provider replaced it.
+    pub refresh_token: Option<Sealed>,
+    /// False if the person's groups could not be read afterwards.
+    pub is_confirmed: bool,
+}
+
+/// A verified logout token. It names a person, one of the provider's sessions, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Logout {
+    pub subject: Option<Hash>,
+    pub sid: Option<Hash>,
+    pub issued_s: u64,
+}
+
+/// What a session's encrypted refresh token is bound to.
+pub fn aad(id: &SessionId) -> String {
+    format!("session/{id}/refresh-token")
+}
+
+/// The sessions that the provider has not confirmed for `interval_ms`, and that it can be asked about.
+pub fn due(
+    state: &State,
+    interval_ms: u64,
+    now: Stamp,
+) -> impl Iterator<Item = (&SessionId, &Session, &ProviderSession)> {
+    state.identities.provider_sessions.iter().filter_map(move |(id, remote)| {
+        let own = state.identities.sessions.get(id)?;
+        let is_due = remote.refresh_token.is_some() && now.millis_since(remote.confirmed) >= interval_ms;
+        (is_due && session::is_open(state, own, now)).then_some((id, own, remote))
+    })
+}
+
+impl Logout {
+    /// One command for each session that it ends. A replayed token does not end later sessions.
+    pub fn withdrawals(&self, state: &State) -> Vec<Withdraw> {
+        let is_named = |(id, own): &(&SessionId, &Session)| {
+            let remote = state.identities.provider_sessions.get(*id);
+            let person = state.identities.people.get(&own.principal);
+            let is_subject = person.is_some_and(|person| Some(person.subject) == self.subject);
+            let matches = match self.sid.zip(remote.and_then(|remote| remote.sid)) {
+                Some((named, stored)) => named == stored && (is_subject || self.subject.is_none()),
+                None => is_subject,
+            };
+            // A session from a link ends with its parent.
+            matches && own.parent.is_none() && remote.is_none_or(|remote| remote.issued_s <= self.issued_s)
+        };
+        let named = state.identities.sessions.iter().filter(is_named);
+        named
+            .map(|(id, own)| Withdraw {
+                principal: own.principal.clone(),
+                sessions: vec![id.clone()],
+                why: "the provider signed the person out".to_owned(),
+                is_refused: false,
+            })
+            .collect()
+    }
+}
+
+impl Withdraw {
+    /// Ends every session that a person has in this State.
+    pub fn all(state: &State, principal: &str, why: String, is_refused: bool) -> Withdraw {
+        let own = state.identities.sessions.iter().filter(|(_, known)| known.principal == principal);
+        Withdraw {
+            principal: principal.to_owned(),
+            sessions: own.map(|(id, _)| id.clone()).collect(),
+            why,
+            is_refused,
+        }
+    }
+
+    pub(super) fn apply(&self, state: &mut State, at: Stamp) -> Change {
+        let mut change = Change::none();
+        if self.is_refused {
+            state.identities.refused.insert(self.principal.clone(), at);
+            approval::expire_given_by(state, &self.principal);
+            change = Change::of(format!("principal/{}", self.principal));
+        }
+        for id in &self.sessions {
+            if session::end(state, id).happened {
+                change = Change::of(format!("principal/{}", self.principal));
+            }
+        }
+        change
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let sessions = crate::audit::summarize(self.sessions.iter().map(ToString::to_string));
+        format!("{}: {sessions}", self.why)
+    }
+}
+
+impl Refresh {
+    pub(super) fn apply(self, state: &mut State, at: Stamp) -> Change {
+        let Some(remote) = state.identities.provider_sessions.get_mut(&self.session) else {
+            return Change::none();
+        };
+        if self.refresh_token.is_some() {
+            remote.refresh_token = self.refresh_token;
+        }
+        if self.is_confirmed {
+            remote.confirmed = at;
+        }
+        Change::of(format!("session/{}", self.session))
+    }
+}

@@ -1,0 +1,241 @@
+//! Sessions, and the single-use links that start one in a browser.
+
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Hash;
+use crate::ids::{SessionId, Stamp};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+
+pub const LINK_TTL_MS_MAX: u64 = 15 * 60_000;
+/// The most sessions and links of one person. A further one ends the oldest.
+pub const PER_PERSON_MAX: usize = 32;
+/// A session's use is recorded at most this many times within its idle limit.
+const TOUCHES_PER_IDLE: u64 = 6;
+
+/// What holds a session's secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// A sign-in link, which is good for nothing but starting a browser session.
+    Link,
+    Browser,
+    /// The certificate of a person who used single sign-on. It has no idle limit.
+    Certificate,
+}
+
+/// How long a session lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Limits {
+    pub idle_ms: u64,
+    pub lifetime_ms: u64,
+}
+
+/// A session, or a sign-in link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Session {
+    pub principal: String,
+    /// The session ends when the principal's rights change, so enrolling a name again cannot revive it.
+    pub principal_rev: u64,
+    pub kind: Kind,
+    /// Of the link's secret, the cookie or the certificate.
+    pub secret_hash: Hash,
+    /// The session that created the link. This one ends with it.
+    pub parent: Option<SessionId>,
+    /// When the identity provider confirmed the person. None if an enrolled certificate created the link.
+    pub signed_in: Option<Stamp>,
+    pub created: Stamp,
+    pub expires: Stamp,
+    pub idle_ms: u64,
+    pub last_used: Stamp,
+}
+
+impl Session {
+    /// Whether a browser session has reached its idle limit. `seen` is its last use on this node, which the log may lack.
+    pub fn is_idle(&self, seen: Stamp, now: Stamp) -> bool {
+        self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
+    }
+
+    /// Whether it is idle even on a node that has seen a use which was not yet due to be recorded.
+    pub fn is_idle_everywhere(&self, now: Stamp) -> bool {
+        self.is_idle(self.touch_due(), now)
+    }
+
+    /// From when a use is recorded again.
+    pub fn touch_due(&self) -> Stamp {
+        self.last_used.plus_millis(self.idle_ms / TOUCHES_PER_IDLE)
+    }
+}
+
+/// Creates a sign-in link for the actor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreateLink {
+    pub secret_hash: Hash,
+    /// The actor's session, unless it has an enrolled certificate.
+    pub parent: Option<SessionId>,
+    pub ttl_ms: u64,
+}
+
+/// Replaces a link with a browser session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RedeemLink {
+    pub link_hash: Hash,
+    pub secret_hash: Hash,
+    pub limits: Limits,
+}
+
+impl RedeemLink {
+    pub(super) fn summary(&self) -> String {
+        format!("{} in a browser, by link {}", id_of(&self.secret_hash), id_of(&self.link_hash))
+    }
+}
+
+/// A session's id is the start of its secret's hash, so the secret finds it.
+pub fn id_of(secret_hash: &Hash) -> SessionId {
+    let start = secret_hash.first_chunk().copied().unwrap_or_default();
+    SessionId::from_random(u64::from_be_bytes(start))
+}
+
+/// The open session with this secret. The idle limit is not checked.
+pub fn find<'a>(state: &'a State, kind: Kind, secret_hash: &Hash, now: Stamp) -> Option<&'a Session> {
+    let session = state.identities.sessions.get(&id_of(secret_hash))?;
+    // Comparing hashes of random secrets need not take constant time.
+    let is_match = session.kind == kind && session.secret_hash == *secret_hash;
+    (is_match && is_open(state, session, now)).then_some(session)
+}
+
+/// Whether the session with this secret has ended. That is final, so even an old State is proof of it.
+pub fn has_ended(state: &State, secret_hash: &Hash, now: Stamp) -> bool {
+    let session = state.identities.sessions.get(&id_of(secret_hash));
+    session.is_some_and(|session| session.secret_hash == *secret_hash && !is_open(state, session, now))
+}
+
+/// Whether a session is within its absolute limit, and both its principal's rights and its parent are unchanged.
+pub fn is_open(state: &State, session: &Session, now: Stamp) -> bool {
+    let principal = state.principals.get(&session.principal);
+    let exists = |parent: &SessionId| state.identities.sessions.contains_key(parent);
+    now < session.expires
+        && principal.is_some_and(|known| !known.revoked && known.rev == session.principal_rev)
+        && session.parent.as_ref().is_none_or(exists)
+}
+
+pub(super) fn create_link(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: &CreateLink,
+) -> Result<Change, Refusal> {
+    if !(1_000..=LINK_TTL_MS_MAX).contains(&order.ttl_ms) {
+        return Err(Refusal::field("ttl", "must be between 1 second and 15 minutes"));
+    }
+    let ended = || Refusal::PrincipalRevoked(actor.to_owned());
+    let principal_rev = state.principals.get(actor).ok_or_else(ended)?.rev;
+    let parent = match &order.parent {
+        None if super::is_enrolled(state, actor) => None,
+        // A browser session that could create a link would outlive its limits.
+        id => {
+            let parent = id.as_ref().and_then(|id| state.identities.sessions.get(id));
+            let is_own = |parent: &&Session| parent.principal == actor && parent.kind == Kind::Certificate;
+            let parent = parent.filter(is_own).filter(|parent| is_open(state, parent, at));
+            Some(parent.ok_or_else(ended)?)
+        }
+    };
+    let expires = at.plus_millis(order.ttl_ms);
+    let link = Session {
+        principal: actor.to_owned(),
+        principal_rev,
+        kind: Kind::Link,
+        secret_hash: order.secret_hash,
+        parent: order.parent.clone(),
+        signed_in: parent.and_then(|parent| parent.signed_in),
+        created: at,
+        expires: parent.map_or(expires, |parent| parent.expires.min(expires)),
+        idle_ms: 0,
+        last_used: at,
+    };
+    Ok(start(state, at, link))
+}
+
+pub(super) fn redeem_link(state: &mut State, at: Stamp, order: &RedeemLink) -> Result<Change, Refusal> {
+    if exists(state, &order.secret_hash) {
+        return Ok(Change::none());
+    }
+    let link = find(state, Kind::Link, &order.link_hash, at).cloned();
+    let link = link.ok_or(Refusal::TokenInvalid)?;
+    state.identities.sessions.remove(&id_of(&order.link_hash));
+    let parent = link.parent.as_ref().and_then(|id| state.identities.sessions.get(id));
+    let expires = at.plus_millis(order.limits.lifetime_ms);
+    let session = Session {
+        kind: Kind::Browser,
+        secret_hash: order.secret_hash,
+        created: at,
+        expires: parent.map_or(expires, |parent| parent.expires.min(expires)),
+        idle_ms: order.limits.idle_ms,
+        last_used: at,
+        ..link
+    };
+    Ok(start(state, at, session))
+}
+
+/// The same proposal can be committed twice when the leader changes.
+pub(super) fn exists(state: &State, secret_hash: &Hash) -> bool {
+    state.identities.sessions.contains_key(&id_of(secret_hash))
+}
+
+/// Stores a session, and removes those that have ended or exceed the person's limit.
+pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
+    if exists(state, &session.secret_hash) {
+        return Change::none();
+    }
+    let mut own = Vec::new();
+    for (id, known) in state.identities.sessions.clone() {
+        if !is_open(state, &known, at) {
+            end(state, &id);
+        } else if known.principal == session.principal {
+            // The new session's parent goes last.
+            own.push((session.parent.as_ref() == Some(&id), known.last_used, id));
+        }
+    }
+    own.sort();
+    for (_, _, id) in own.iter().rev().skip(PER_PERSON_MAX - 1) {
+        end(state, id);
+    }
+    let change = Change::of(format!("principal/{}", session.principal));
+    state.identities.sessions.insert(id_of(&session.secret_hash), session);
+    change
+}
+
+/// The proposing node has checked the idle limit against uses that it could not record without a quorum.
+pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
+    match state.identities.sessions.get_mut(id) {
+        Some(session) if session.principal == actor && session.touch_due() <= at => {
+            session.last_used = at;
+            Change::of(format!("session/{id}"))
+        }
+        _ => Change::none(),
+    }
+}
+
+pub(super) fn sign_out(state: &mut State, actor: &str, only: Option<&SessionId>) -> Change {
+    let mut change = Change::none();
+    for (id, session) in state.identities.sessions.clone() {
+        if session.principal == actor && only.is_none_or(|only| *only == id) {
+            change = end(state, &id);
+        }
+    }
+    match only {
+        None if change.happened => Change::of(format!("principal/{actor}")),
+        _ => change,
+    }
+}
+
+pub(super) fn end(state: &mut State, id: &SessionId) -> Change {
+    state.identities.provider_sessions.remove(id);
+    match state.identities.sessions.remove(id) {
+        Some(_) => Change::of(format!("session/{id}")),
+        None => Change::none(),
+    }
+}

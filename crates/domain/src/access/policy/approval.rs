@@ -1,0 +1,295 @@
+//! Two-person approval of one request.
+//!
+//! ```text
+//! refused request ─► pending ─► approved ─► the same request again ─► used
+//!                       └──────────┴─► rejected, or expired
+//! ```
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Resource;
+use crate::access::role::{self, Action};
+use crate::access::{database_login, identity};
+use crate::cluster::version;
+use crate::digest::Hash;
+use crate::ids::{ApprovalId, Stamp, TenantId};
+use crate::machine::command::Command;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+
+/// How long a request waits for a decision.
+pub const PENDING_MS: u64 = 24 * 3_600_000;
+/// How long the requester has to use an approval.
+pub const APPROVED_MS: u64 = 3_600_000;
+/// The most open approvals of one requester.
+pub const OPEN_PER_REQUESTER_MAX: usize = 20;
+/// The most open approvals in all.
+pub const OPEN_MAX: usize = 200;
+/// Ended ones that stay in State; the audit log keeps all.
+pub const ENDED_MAX: usize = 100;
+
+/// What needs approval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    pub id: ApprovalId,
+    /// Identifies the call, its fields and the tenants that it concerns.
+    pub content: Hash,
+    /// The call's action in policies.
+    pub action: String,
+    /// What the approver's role must allow.
+    pub permission: Action,
+    /// The policy that asks for approval.
+    pub policy: String,
+    /// Set if it concerns one existing tenant.
+    pub tenant: Option<TenantId>,
+    /// A slug, or a number of tenants.
+    pub target: String,
+    /// One of each kind of tenant that it concerns, for the policies on approvers.
+    pub resources: Vec<Resource>,
+    /// The request's fields as JSON, without secrets.
+    pub fields: String,
+    /// What it would do, in words that complete "asks to". Empty before release 0.3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub summary: String,
+    /// The requester's reason.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Approval {
+    pub request: Request,
+    pub requester: String,
+    pub created: Stamp,
+    pub expires: Stamp,
+    /// As stored. `status_at` also considers the time.
+    pub status: Status,
+    /// Who approved or rejected it.
+    pub decider: String,
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    Pending,
+    Approved,
+    Rejected,
+    Used,
+    Expired,
+}
+
+impl Status {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Status::Pending => "pending",
+            Status::Approved => "approved",
+            Status::Rejected => "rejected",
+            Status::Used => "used",
+            Status::Expired => "expired",
+        }
+    }
+
+    pub fn is_open(self) -> bool {
+        matches!(self, Status::Pending | Status::Approved)
+    }
+}
+
+impl Approval {
+    /// An approval also expires when its approver is revoked, or loses the role for it.
+    pub fn status_at(&self, state: &State, now: Stamp) -> Status {
+        let is_active = |id: &String| {
+            state.principals.get(id).is_some_and(|known| {
+                !known.revoked
+                    && (state.cluster.version < version::RELEASE_0_3
+                        || role::allows(known.role, self.request.permission))
+            })
+        };
+        match self.status {
+            status if status.is_open() && self.expires <= now => Status::Expired,
+            Status::Approved if !is_active(&self.decider) => Status::Expired,
+            status => status,
+        }
+    }
+
+    fn change(&self) -> Change {
+        Change { tenant: self.request.tenant.clone(), ..Change::of(format!("approval/{}", self.request.id)) }
+    }
+}
+
+/// An order to approve or reject.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Decide {
+    pub id: ApprovalId,
+    pub approve: bool,
+    pub reason: String,
+}
+
+/// The audit action of reading a tenant's errors in full. They may quote rows.
+pub const READ_ERRORS: &str = "tenant.read_errors";
+
+/// Whether the principal needs an approval for this command whatever the policies say, because its role may only ask.
+pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
+    let reads_rows = match command {
+        Command::Witness(record) => record.action == READ_ERRORS,
+        command => matches!(command, Command::Login(database_login::Order::Create(_))),
+    };
+    reads_rows
+        && state
+            .principals
+            .get(principal)
+            .is_some_and(|known| role::may_request(known.role, Action::CreateReadOnlyLogin))
+}
+
+/// A requester's approvals of this content.
+pub fn matching<'a>(
+    state: &'a State,
+    requester: &'a str,
+    content: &'a Hash,
+) -> impl Iterator<Item = &'a Approval> {
+    let all = state.policies.approvals.values().map(Arc::as_ref);
+    all.filter(move |known| known.requester == requester && known.request.content == *content)
+}
+
+pub fn get<'a>(state: &'a State, id: &ApprovalId) -> Result<&'a Approval, Refusal> {
+    let known = state.policies.approvals.get(id).map(Arc::as_ref);
+    known.ok_or_else(|| Refusal::ApprovalNotFound(id.to_string()))
+}
+
+/// A repeated request joins the open approval.
+pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
+    if state.policies.approvals.contains_key(&order.id)
+        || matching(state, actor, &order.content).any(|known| known.status_at(state, at).is_open())
+    {
+        return Ok(Change::none());
+    }
+    let all = state.policies.approvals.values().cloned();
+    let (open, mut ended): (Vec<_>, Vec<_>) = all.partition(|known| known.status_at(state, at).is_open());
+    let own = open.iter().filter(|known| known.requester == actor).count();
+    if own >= OPEN_PER_REQUESTER_MAX || open.len() >= OPEN_MAX {
+        return Err(Refusal::ApprovalState(format!(
+            "too many approvals are open ({own} of yours, {} in all); withdraw some with `reeve approval reject`",
+            open.len()
+        )));
+    }
+    ended.sort_by_key(|known| std::cmp::Reverse(known.created));
+    for old in ended.iter().skip(ENDED_MAX) {
+        state.policies.approvals.remove(&old.request.id);
+    }
+    let approval = Approval {
+        request: order,
+        requester: actor.to_owned(),
+        created: at,
+        expires: at.plus_millis(PENDING_MS),
+        status: Status::Pending,
+        decider: String::new(),
+        reason: String::new(),
+    };
+    Ok(store(state, approval))
+}
+
+pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, order: Decide) -> Result<Change, Refusal> {
+    let mut approval = get(state, &order.id)?.clone();
+    let status = approval.status_at(state, at);
+    if !status.is_open() || (order.approve && status == Status::Approved) {
+        return Err(wrong_state(&order.id, status));
+    }
+    let is_own = approval.requester == actor;
+    let role = state.principals.get(actor).map(|known| known.role);
+    if !is_own && !role.is_some_and(|role| role::allows(role, approval.request.permission)) {
+        return Err(Refusal::Forbidden(format!(
+            "your role does not allow {}, so you cannot decide on it; ask an admin",
+            approval.request.action
+        )));
+    }
+    if order.approve {
+        check_second_person(state, actor, &approval.requester)?;
+        identity::profile::check_other_person(state, actor, &approval.requester)?;
+        approval.expires = at.plus_millis(APPROVED_MS);
+    }
+    approval.status = if order.approve { Status::Approved } else { Status::Rejected };
+    approval.decider = actor.to_owned();
+    approval.reason = order.reason;
+    Ok(store(state, approval))
+}
+
+fn check_second_person(state: &State, approver: &str, requester: &str) -> Result<(), Refusal> {
+    let tokens = &state.identities.tokens;
+    let why = if approver == requester {
+        "you cannot approve your own request"
+    } else if tokens.contains_key(approver) {
+        "an API token cannot approve"
+    } else if tokens.get(requester).is_some_and(|token| token.creator == approver) {
+        "you created the API token that made this request"
+    } else if identity::creators(state, approver).contains(requester) {
+        "the requester enrolled your identity, directly or through others"
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Forbidden(format!("{why}; ask another person")))
+}
+
+/// Refuses unless the actor may use this approval now.
+pub(crate) fn check_usable(state: &State, actor: &str, id: &ApprovalId) -> Result<(), Refusal> {
+    let approval = get(state, id)?;
+    if approval.requester != actor {
+        return Err(Refusal::ApprovalNotFound(id.to_string()));
+    }
+    match approval.status_at(state, state.clock) {
+        Status::Approved => Ok(()),
+        status => Err(wrong_state(id, status)),
+    }
+}
+
+/// Marks it as used, in the same commit as the change that it allowed.
+pub(crate) fn spend(state: &mut State, id: &ApprovalId) {
+    if let Some(approval) = state.policies.approvals.get_mut(id) {
+        Arc::make_mut(approval).status = Status::Used;
+    }
+}
+
+/// Ends the unused approvals that a person gave.
+pub(crate) fn expire_given_by(state: &mut State, approver: &str) {
+    let all = state.policies.approvals.values();
+    let given: Vec<ApprovalId> = all
+        .filter(|known| known.status == Status::Approved && known.decider == approver)
+        .map(|known| known.request.id.clone())
+        .collect();
+    for id in &given {
+        if let Some(approval) = state.policies.approvals.get_mut(id) {
+            Arc::make_mut(approval).status = Status::Expired;
+        }
+    }
+}
+
+/// What the audit record of an approved change says in addition.
+pub(crate) fn note(state: &State, id: Option<&ApprovalId>) -> String {
+    let approval = id.and_then(|id| get(state, id).ok());
+    approval.map_or_else(String::new, |known| {
+        let approver = match state.identities.profiles.get(&known.decider) {
+            Some(profile) => format!("{profile} ({})", known.decider),
+            None => known.decider.clone(),
+        };
+        format!("; approved by {approver} in {}", known.request.id)
+    })
+}
+
+fn store(state: &mut State, approval: Approval) -> Change {
+    let change = approval.change();
+    let id = approval.request.id.clone();
+    state.policies.approvals.insert(id, Arc::new(approval));
+    change
+}
+
+fn wrong_state(id: &ApprovalId, status: Status) -> Refusal {
+    let next = match status {
+        Status::Pending => "wait for a decision",
+        Status::Approved => "the requester can now repeat the request",
+        Status::Rejected | Status::Used | Status::Expired => "repeating the request asks for a new one",
+    };
+    Refusal::ApprovalState(format!("approval {id} is {}; {next}", status.as_str()))
+}

@@ -1,0 +1,26 @@
+//! Finds the admins whom no policy can lock out.
+
+use crate::access::identity;
+use crate::access::role::Role;
+use crate::ids::{Stamp, TokenId};
+use crate::machine::state::State;
+
+/// How long an admin who was recovered with the root key may change policies, whatever they say.
+pub const RECOVERY_MS: u64 = 3_600_000;
+
+/// Whether a node created this join token for an admin, which it does only when given the root key.
+pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
+    let creator = state.identities.invitations.get(id);
+    let creator = creator.and_then(|creator| state.principals.get(creator));
+    state.policies.are_in_force() && creator.is_some_and(|known| known.role == Role::Node)
+}
+
+/// Whether this principal may read and change policies whatever they say: the only enrolled admin, or one who was just
+/// recovered with the root key.
+pub fn is_last_resort(state: &State, principal: &str, now: Stamp) -> bool {
+    let admins = state.principals.values().filter(|known| known.role == Role::Admin && !known.revoked);
+    let mut admins = admins.filter(|known| identity::is_enrolled(state, &known.id));
+    let is_only = admins.next().is_some_and(|first| first.id == principal) && admins.next().is_none();
+    let recovered = state.policies.recovered.get(principal);
+    is_only || recovered.is_some_and(|then| now.millis_since(*then) < RECOVERY_MS)
+}

@@ -1,0 +1,241 @@
+//! The audit store, and the heads of members' chains of PostgreSQL's audit records. The records are not in State.
+
+pub mod layout;
+pub mod regional;
+pub mod reports;
+pub mod search;
+pub mod tenants;
+pub mod verification;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::backup::Store;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::digest::Hash;
+use crate::ids::{Revision, Stamp};
+use crate::machine::command::{Description, Effect, Requirement};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// What audit records call it.
+pub const RESOURCE: &str = "audit";
+
+/// What the registry remembers of the audit store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AuditStore {
+    /// The backup stores that have been the fleet's audit store. The last one is in use.
+    pub used: Vec<UsedStore>,
+    /// Each member's last stored segment, also after the member was removed. It lags by up to a minute.
+    pub members: OrdMap<Name, MemberHead>,
+    /// The last break in each member's chain.
+    pub breaks: OrdMap<Name, Break>,
+    pub forwarded: Position,
+}
+
+impl AuditStore {
+    pub fn is_empty(&self) -> bool {
+        *self == AuditStore::default()
+    }
+}
+
+/// A store that audit records were written to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UsedStore {
+    pub name: Name,
+    pub url: String,
+}
+
+impl UsedStore {
+    pub fn of(store: &Store) -> UsedStore {
+        UsedStore { name: store.name.clone(), url: store.url.clone() }
+    }
+
+    /// The backup store at its URL, which may have been removed, or added again under another name.
+    pub fn find<'a>(&self, state: &'a State) -> Option<&'a Store> {
+        let named = state.backup_stores.get(&self.name).into_iter();
+        named.chain(state.backup_stores.values()).find(|store| store.url == self.url)
+    }
+}
+
+/// The last segment of a member that is in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MemberHead {
+    /// The registry numbers a member's segments from 1 without gaps, whatever their chains. See [`layout::entry`].
+    pub entry: u64,
+    pub chain_id: String,
+    pub sequence: u64,
+    pub hash: Hash,
+}
+
+/// A segment that did not follow the one before it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Break {
+    pub at: Stamp,
+    pub detail: String,
+}
+
+/// Up to where the SIEM has received both logs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Position {
+    pub revision: Revision,
+    /// By member.
+    pub entries: OrdMap<Name, u64>,
+}
+
+impl Position {
+    /// Takes whatever is further in `other`.
+    pub fn advance(&mut self, other: &Position) {
+        self.revision = self.revision.max(other.revision);
+        for (member, entry) in &other.entries {
+            if self.entries.get(member).is_none_or(|known| known < entry) {
+                self.entries.insert(member.clone(), *entry);
+            }
+        }
+    }
+}
+
+/// What the leader records. Heads and positions only advance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Use(UsedStore),
+    Heads(OrdMap<Name, MemberHead>),
+    Break { member: Name, detail: String },
+    Forwarded(Position),
+    UseRegional(UsedStore),
+    Verified(verification::Attempt),
+}
+
+/// What an admin changes about the stores. What is `None` or false stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Settings {
+    /// This backup store becomes the audit store of its region.
+    pub regional_store: Option<Name>,
+    /// This region uses the fleet's store again.
+    pub clear_region: Option<Name>,
+    pub verify_every_ms: Option<u64>,
+    /// Accepts the problems that the last verification found.
+    pub accept_problems: bool,
+}
+
+impl Settings {
+    pub fn is_empty(&self) -> bool {
+        *self == Settings::default()
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn apply(&self, state: &mut State, at: Stamp) -> Result<bool, Refusal> {
+        let before = (state.audit_regions.clone(), state.audit_verification.clone());
+        if self.verify_every_ms.is_some_and(|ms| !verification::EVERY_MS.contains(&ms)) {
+            return Err(Refusal::field("verify_every", "must be from one second to 90 days"));
+        }
+        if let Some(region) = &self.clear_region {
+            regional::clear(state, at, region)?;
+        }
+        if let Some(store) = &self.regional_store {
+            regional::assign(state, at, store)?;
+        }
+        let known = &mut state.audit_verification;
+        known.every_ms = self.verify_every_ms.or(known.every_ms);
+        if self.accept_problems {
+            known.accepted = known.problems.as_ref().map(|problems| problems.digest);
+        }
+        Ok(before.0 != state.audit_regions || before.1 != state.audit_verification)
+    }
+
+    /// For its audit record.
+    pub(crate) fn summary(&self) -> impl Iterator<Item = String> + use<> {
+        let parts = [
+            (self.clear_region.as_ref()).map(|region| format!("region {region} uses the fleet's store")),
+            (self.regional_store.as_ref()).map(|store| format!("store {store} keeps its region's records")),
+            self.verify_every_ms.map(|ms| format!("verify every {} s", ms / 1_000)),
+            self.accept_problems.then(|| "the last verification's problems are accepted".to_owned()),
+        ];
+        parts.into_iter().flatten()
+    }
+}
+
+impl Order {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Change {
+        let before = state.audit_store.clone();
+        let known = &mut state.audit_store;
+        match self {
+            Order::Use(store) => {
+                known.used.retain(|used| used.url != store.url);
+                known.used.push(store);
+            }
+            Order::Heads(heads) => {
+                for (member, head) in heads {
+                    if known.members.get(&member).is_none_or(|old| old.entry < head.entry) {
+                        known.members.insert(member, head);
+                    }
+                }
+            }
+            Order::Break { member, detail } => {
+                if known.breaks.get(&member).is_none_or(|old| old.detail != detail) {
+                    known.breaks.insert(member, Break { at, detail });
+                }
+            }
+            Order::Forwarded(position) => known.forwarded.advance(&position),
+            Order::UseRegional(store) if state.audit_regions.has_used(&store.url) => {}
+            Order::UseRegional(store) => {
+                state.audit_regions.used.push(store);
+                return Change::of(RESOURCE.to_owned());
+            }
+            Order::Verified(attempt) => {
+                state.audit_verification.record(attempt, at);
+                return Change::of(RESOURCE.to_owned());
+            }
+        }
+        match *known == before {
+            true => Change::none(),
+            false => Change::of(RESOURCE.to_owned()),
+        }
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        match self {
+            Order::Use(store) | Order::UseRegional(store) =>
+                Description::new(RELEASE_0_2, "audit.use_store", Requirement::Pilot, Effect::Plain)
+                    .since_if(RELEASE_0_3, matches!(self, Order::UseRegional(_)))
+                    .detail(move || store.name.to_string()),
+            Order::Verified(attempt) =>
+                Description::new(RELEASE_0_3, "audit.verify", Requirement::Pilot, Effect::Plain)
+                    .detail(move || attempt.summary()),
+            Order::Heads(heads) =>
+                Description::new(RELEASE_0_2, "audit.heads", Requirement::Pilot, Effect::Plain).detail(move || {
+                    crate::audit::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
+                }),
+            Order::Break { member, detail } =>
+                Description::new(RELEASE_0_2, "audit.gap", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{member}: {detail}")),
+            Order::Forwarded(position) =>
+                Description::new(RELEASE_0_2, "audit.forward", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("through revision {}", position.revision)),
+        }
+    }
+}
+
+/// The fleet's audit store: the backup store that `setting` names, or else the one in use, or else the oldest that is no copy.
+pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
+    let mut stores = state.backup_stores.values();
+    if !setting.is_empty() {
+        return stores.find(|store| store.name.as_str() == setting).ok_or_else(|| {
+            format!("audit.store names the backup store {setting}, which does not exist; add it, or change the setting")
+        });
+    }
+    let in_use = state.audit_store.used.last().and_then(|used| used.find(state));
+    let originals = stores.filter(|store| !state.store_copies.contains_key(&store.name));
+    in_use
+        .or_else(|| originals.min_by_key(|store| store.revision))
+        .ok_or_else(|| "there is no audit store; add one with `reeve backup store add`".to_owned())
+}

@@ -1,0 +1,137 @@
+//! The regions that keep their members' audit records in a store of their own.
+//!
+//! A member's records go to the store of the region that the member is in. While that store cannot be used they wait on
+//! the member, and never go to another.
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::UsedStore;
+use crate::backup::Store;
+use crate::group::Group;
+use crate::ids::Stamp;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// Which store each region has had.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Regions {
+    /// By region, oldest first. Before the first, a region used the fleet's store.
+    pub assignments: OrdMap<Name, Vec<Assignment>>,
+    /// The assigned stores that the leader has begun to write to.
+    pub used: Vec<UsedStore>,
+}
+
+/// Where a region's records have gone since a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Assignment {
+    /// `None`: the fleet's store.
+    pub store: Option<UsedStore>,
+    pub since: Stamp,
+}
+
+impl Regions {
+    pub fn is_empty(&self) -> bool {
+        self.assignments.is_empty() && self.used.is_empty()
+    }
+
+    /// Whether the leader has begun to write to the store at this URL.
+    pub fn has_used(&self, url: &str) -> bool {
+        self.used.iter().any(|used| used.url == url)
+    }
+
+    fn own(&self, region: &Name) -> Option<&UsedStore> {
+        self.assignments.get(region)?.last()?.store.as_ref()
+    }
+
+    fn set(&mut self, region: &Name, store: Option<UsedStore>, since: Stamp) {
+        if self.own(region) != store.as_ref() {
+            let assignments = self.assignments.entry(region.clone()).or_default();
+            assignments.push(Assignment { store, since });
+        }
+    }
+}
+
+/// Makes a backup store the audit store of the region that it is in.
+pub(super) fn assign(state: &mut State, at: Stamp, name: &Name) -> Result<(), Refusal> {
+    let refused = |why: String| Refusal::field("regional_store", why);
+    let store = state.backup_stores.get(name).cloned();
+    let store = store
+        .ok_or_else(|| refused(format!("there is no store {name}; `reeve backup store ls` lists them")))?;
+    if state.store_copies.contains_key(name) {
+        return Err(refused(format!("store {name} is a copy of another; name one that is not")));
+    }
+    state.audit_regions.set(&store.region, Some(UsedStore::of(&store)), at);
+    Ok(())
+}
+
+/// Lets a region's records go to the fleet's store again.
+pub(super) fn clear(state: &mut State, at: Stamp, region: &Name) -> Result<(), Refusal> {
+    if !state.regions.contains_key(region) {
+        return Err(Refusal::field("clear_region", format!("there is no region {region}")));
+    }
+    state.audit_regions.set(region, None, at);
+    Ok(())
+}
+
+/// Each region that has a store of its own now, and that store.
+pub fn present(state: &State) -> impl Iterator<Item = (&Name, &UsedStore)> {
+    let regions = state.audit_regions.assignments.keys();
+    regions.filter_map(|region| Some((region, state.audit_regions.own(region)?)))
+}
+
+/// The store that a region's records go to. `None`: the fleet's. An error means that they must wait.
+pub fn choose<'a>(state: &'a State, region: &Name) -> Result<Option<&'a Store>, String> {
+    let Some(own) = state.audit_regions.own(region) else {
+        return Ok(None);
+    };
+    match own.find(state).filter(|store| store.region == *region) {
+        Some(store) => Ok(Some(store)),
+        None => Err(format!(
+            "store {} of region {region} was removed; add {} again, or choose another with \
+             `reeve audit set --regional-store`",
+            own.name, own.url
+        )),
+    }
+}
+
+/// The region of a member that is in a group. A standby may be in another region than its group.
+pub fn region_of_member<'a>(state: &'a State, member: &Name) -> Option<&'a Name> {
+    Some(region_of(state, state.group_of_agent(member)?, member))
+}
+
+pub(crate) fn region_of<'a>(state: &'a State, group: &'a Group, member: &Name) -> &'a Name {
+    let replication = state.replication.get(&group.name);
+    let own = replication.and_then(|replication| replication.regions.get(member));
+    own.unwrap_or(&group.region)
+}
+
+/// Every store that has been written to: the fleet's, the present one first, and then the regions'.
+pub fn all(state: &State) -> Vec<&UsedStore> {
+    distinct(state.audit_store.used.iter().rev().chain(&state.audit_regions.used))
+}
+
+/// The stores that may hold the records of a region's members. `None` is for a member that was removed.
+pub fn holding<'a>(state: &'a State, region: Option<&Name>) -> Vec<&'a UsedStore> {
+    region.map_or_else(|| all(state), |region| written_since(state, region, Stamp(0)))
+}
+
+/// The stores that a region's records have gone to since a time, its own first.
+pub(crate) fn written_since<'a>(state: &'a State, region: &Name, since: Stamp) -> Vec<&'a UsedStore> {
+    let known = &state.audit_regions;
+    let assignments = known.assignments.get(region).map_or(&[][..], Vec::as_slice);
+    let earlier = assignments.partition_point(|assignment| assignment.since <= since);
+    let in_force = &assignments[earlier.saturating_sub(1)..];
+    let used_fleets = earlier == 0 || in_force.iter().any(|assignment| assignment.store.is_none());
+    let own = in_force.iter().rev().filter_map(|assignment| assignment.store.as_ref());
+    let fleets = state.audit_store.used.iter().rev().filter(|_| used_fleets);
+    distinct(own.filter(|store| known.has_used(&store.url)).chain(fleets))
+}
+
+fn distinct<'a>(stores: impl Iterator<Item = &'a UsedStore>) -> Vec<&'a UsedStore> {
+    let mut urls = std::collections::BTreeSet::new();
+    stores.filter(|store| urls.insert(store.url.clone())).collect()
+}

@@ -1,0 +1,87 @@
+//! What the leader knows of members' auditing, and the records that a search therefore misses.
+
+use std::collections::BTreeMap;
+
+use crate::group::Member;
+use crate::group::external::features::{self, Feature};
+use crate::ids::{Stamp, TenantId};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// What an agent lists with its steps if it records what happens in PostgreSQL.
+pub const CAPABILITY: &str = "audit_log";
+/// The action of the record, and the kind of the report, that a use of `reeve-agent psql` leaves.
+pub const EMERGENCY_ACCESS: &str = "EMERGENCY ACCESS";
+/// An older report counts as missing.
+const FRESH_MS: u64 = 30_000;
+/// The members that one caveat names.
+const NAMED_MAX: usize = 5;
+
+/// A member's last report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    pub received: Stamp,
+    /// Its logging was changed, or something happened that it did not log.
+    pub tampering: Vec<String>,
+    pub gaps: Vec<String>,
+    /// Who last opened psql as superuser, if that was in the last hour.
+    pub emergency_access: Option<String>,
+    /// Since when it has had segments without any being stored.
+    pub stalled_since: Option<Stamp>,
+    /// It has more segments than it could send.
+    pub has_backlog: bool,
+    /// Why its segments were last not stored.
+    pub error: String,
+}
+
+/// What one leader has received and tried.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    pub members: BTreeMap<Name, Report>,
+    /// The last attempt to forward records. `None` before the first.
+    pub forwarding: Option<Result<(), String>>,
+}
+
+impl Reports {
+    pub(crate) fn of(&self, member: &Name, now: Stamp) -> Option<&Report> {
+        let report = self.members.get(member);
+        report.filter(|report| now.millis_since(report.received) <= FRESH_MS)
+    }
+}
+
+/// Each member, and whether its server's log is the provider's.
+pub(crate) fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
+    state.groups.values().flat_map(move |group| {
+        let is_providers = features::lacks(state, &group.name, Feature::AuditLog);
+        group.members.iter().map(move |member| (member, is_providers))
+    })
+}
+
+/// The members' records that a search of these tenants cannot see. No tenants: all of them.
+pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now: Stamp) -> Vec<String> {
+    let is_concerned = |member: &&Member| {
+        let may_report = |tenant| super::tenants::may_report(state, &member.name, tenant);
+        tenants.is_empty() || tenants.iter().any(may_report)
+    };
+    let mut causes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (member, is_providers) in members(state) {
+        let cause = match reports.of(&member.name, now) {
+            _ if is_providers => "whose server is external: its log is the provider's",
+            _ if !member.facts.steps.contains(CAPABILITY) => "whose agent is too old to record them",
+            None => "which has not reported lately, so its newest are missing",
+            Some(report) if report.has_backlog => "which has more waiting for the store than it could send",
+            Some(_) => continue,
+        };
+        if is_concerned(&member) {
+            causes.entry(cause).or_default().push(member.name.as_str());
+        }
+    }
+    let sentence = |(cause, names): (&str, Vec<&str>)| {
+        let mut named = names[..names.len().min(NAMED_MAX)].join(", ");
+        if names.len() > NAMED_MAX {
+            named.push_str(&format!(" and {} more", names.len() - NAMED_MAX));
+        }
+        format!("some of PostgreSQL's records of {named}, {cause}")
+    };
+    causes.into_iter().map(sentence).collect()
+}

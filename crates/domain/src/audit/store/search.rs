@@ -1,0 +1,295 @@
+//! The records of both audit logs in one form, the filter of a search, and the page that its sources fill.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use serde::{Serialize, Serializer};
+
+use crate::access::identity::profile::{self, Profile};
+use crate::audit::RecordFields;
+use crate::ids::{Revision, Stamp, TenantId};
+
+/// The log of changes made through Reeve.
+pub const REGISTRY: &str = "registry";
+/// The log of what happened in PostgreSQL.
+pub const POSTGRES: &str = "postgres";
+/// Keeps a page well below the size limit of a response.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// One record of either log. The proto message `AuditEvent` describes the fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Event {
+    #[serde(serialize_with = "rfc3339")]
+    pub time: Stamp,
+    pub id: String,
+    pub log: String,
+    pub tenant_id: String,
+    pub tenant: String,
+    pub actor: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub actor_name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub actor_email: String,
+    pub action: String,
+    pub kind: String,
+    pub outcome: String,
+    pub resource: String,
+    pub statement: String,
+    pub detail: String,
+    pub member: String,
+    pub database: String,
+    pub role: String,
+    pub client: String,
+    pub session: String,
+    pub sqlstate: String,
+    pub login_id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub application_user: String,
+    pub operation_id: String,
+    pub request_id: String,
+    pub waiting: bool,
+}
+
+fn rfc3339<S: Serializer>(time: &Stamp, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&time.rfc3339())
+}
+
+/// Orders all events: by time, then by id.
+pub type Key = (Stamp, String);
+
+/// The key below all events of a millisecond.
+pub fn start_of(time: Stamp) -> Key {
+    (time, String::new())
+}
+
+/// The id of the registry's record with this revision.
+pub fn registry_id(revision: Revision) -> String {
+    format!("revision_{:020}", revision.0)
+}
+
+impl Event {
+    pub fn of_registry(record: RecordFields) -> Event {
+        Event {
+            time: record.stamp,
+            id: registry_id(record.revision),
+            log: REGISTRY.to_owned(),
+            tenant_id: TenantId::parse(&record.shard).map_or(String::new(), |id| id.to_string()),
+            actor: record.actor,
+            action: record.action,
+            outcome: record.outcome,
+            resource: record.resource,
+            detail: record.reason,
+            request_id: record.request_id,
+            ..Event::default()
+        }
+    }
+
+    pub fn key(&self) -> Key {
+        (self.time, self.id.clone())
+    }
+
+    /// The actor, or the person who signed in: a sign-in's caller has no identity yet.
+    fn principal(&self) -> &str {
+        let signed_in = self.session_owner().filter(|_| self.action == "session.sign_in");
+        signed_in.unwrap_or(&self.actor)
+    }
+
+    fn session_owner(&self) -> Option<&str> {
+        self.resource.strip_prefix("principal/").filter(|_| self.action.starts_with("session."))
+    }
+
+    /// Adds the name and the address that its person has now.
+    pub fn add_name(&mut self, profiles: &OrdMap<String, Profile>) {
+        if let Some(profile) = profiles.get(self.principal()) {
+            self.actor_name.clone_from(&profile.display_name);
+            self.actor_email.clone_from(&profile.email);
+        }
+    }
+
+    /// For people: the person without the cluster's name, or else the operation, the role or the member.
+    pub fn by(&self) -> &str {
+        let person = profile::short_id(self.principal());
+        let known = [person, &self.operation_id, &self.role, &self.member];
+        known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    }
+
+    /// For people: the statement or else the resource, and the detail.
+    pub fn details(&self) -> String {
+        let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
+        let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
+        let user = format!("for user:{}", self.application_user);
+        // A statement may reach a table through a view.
+        let names_object = !self.statement.is_empty() && self.kind == "access";
+        let parts = [
+            if self.application_user.is_empty() { "" } else { user.as_str() },
+            if names_object { self.resource.as_str() } else { "" },
+            if is_tenant { "" } else { subject.as_str() },
+            &self.detail,
+        ];
+        let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        parts.join("; ")
+    }
+
+    fn texts(&self) -> [&str; 19] {
+        [
+            &self.actor,
+            &self.actor_name,
+            &self.actor_email,
+            &self.action,
+            &self.kind,
+            &self.outcome,
+            &self.resource,
+            &self.statement,
+            &self.detail,
+            &self.member,
+            &self.database,
+            &self.role,
+            &self.client,
+            &self.session,
+            &self.sqlstate,
+            &self.login_id,
+            &self.application_user,
+            &self.operation_id,
+            &self.request_id,
+        ]
+        .map(String::as_str)
+    }
+}
+
+/// What events must match. Its texts are in lower case, and an empty one matches all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter {
+    person: String,
+    action: String,
+    text: String,
+    /// The principals that `person` names.
+    principals: BTreeSet<String>,
+}
+
+impl Filter {
+    pub fn new(person: &str, action: &str, text: &str) -> Filter {
+        let plain = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        Filter { person: plain(person), action: plain(action), text: plain(text), ..Filter::default() }
+    }
+
+    pub fn matches(&self, event: &Event) -> bool {
+        self.has_person(event) && self.has_action(event) && self.has_words(event)
+    }
+
+    /// `ann` and `person/ann` match `spiffe://hospital/person/ann`, and `root` matches `os:root`.
+    fn has_person(&self, event: &Event) -> bool {
+        if self.person.is_empty() {
+            return true;
+        }
+        if let Some(role) = self.person.strip_prefix("role:") {
+            return event.role.to_lowercase() == role;
+        }
+        if let Some(user) = self.person.strip_prefix("user:") {
+            return !user.is_empty() && event.application_user.to_lowercase() == user;
+        }
+        if self.principals.contains(event.session_owner().unwrap_or(&event.actor)) {
+            return true;
+        }
+        let actor = event.actor.to_lowercase();
+        let scope = actor.strip_suffix(&self.person);
+        scope.is_some_and(|scope| scope.is_empty() || scope.ends_with(['/', ':']))
+            || event.role.to_lowercase() == self.person
+    }
+
+    /// `drop` matches `DROP TABLE`, `tenant` matches `tenant.create`, and `refused` matches refusals in both logs.
+    fn has_action(&self, event: &Event) -> bool {
+        if self.action.is_empty() || event.kind == self.action || event.outcome == self.action {
+            return true;
+        }
+        let action = event.action.to_lowercase();
+        let rest = action.strip_prefix(self.action.trim_end_matches(['.', '*']));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '.']))
+    }
+
+    fn has_words(&self, event: &Event) -> bool {
+        self.text.is_empty() || {
+            let all = event.texts().join("\n").to_lowercase();
+            self.text.split(' ').all(|word| all.contains(word))
+        }
+    }
+}
+
+/// The newest matches below a key. Each source offers its events, newest first, until they are not wanted or its time is up.
+#[derive(Clone, Debug)]
+pub struct Hits {
+    filter: Filter,
+    profiles: OrdMap<String, Profile>,
+    since: Stamp,
+    before: Key,
+    size: usize,
+    /// One more than a page, which shows that another page follows.
+    events: BTreeMap<Key, Event>,
+    /// A source has not offered its events below this key.
+    floor: Option<Key>,
+}
+
+impl Hits {
+    pub fn new(filter: Filter, since: Stamp, before: Key, size: usize) -> Hits {
+        Hits { filter, profiles: OrdMap::new(), since, before, size, events: BTreeMap::new(), floor: None }
+    }
+
+    /// Sets the principals that the filter's person names, and the names to add to events.
+    pub fn set_people(&mut self, principals: BTreeSet<String>, profiles: OrdMap<String, Profile>) {
+        self.filter.principals = principals;
+        self.profiles = profiles;
+    }
+
+    pub fn since(&self) -> Stamp {
+        self.since
+    }
+
+    pub fn before(&self) -> &Key {
+        &self.before
+    }
+
+    /// A later offer of the same event replaces the earlier one.
+    pub fn offer(&mut self, mut event: Event) {
+        event.add_name(&self.profiles);
+        let key = event.key();
+        if key < self.before && event.time >= self.since && self.filter.matches(&event) {
+            self.events.insert(key, event);
+            if self.events.len() > self.size + 1 {
+                self.events.pop_first();
+            }
+        }
+    }
+
+    /// Whether an event below this key could still be on the page.
+    pub fn wants_below(&self, key: &Key) -> bool {
+        let oldest = self.events.keys().next().filter(|_| self.events.len() > self.size);
+        *key > start_of(self.since) && self.floor.iter().chain(oldest).all(|bound| key > bound)
+    }
+
+    /// Ends the page above the events that a source has not offered. Returns false, and does nothing, if the next page
+    /// would then be the same as this one.
+    pub fn stop_at(&mut self, key: Key) -> bool {
+        let advances = key < self.before;
+        if advances {
+            self.floor = self.floor.take().max(Some(key));
+        }
+        advances
+    }
+
+    /// The page, newest first, and the key below which the next one starts.
+    pub fn finish(self) -> (Vec<Event>, Option<Key>) {
+        let floor = self.floor;
+        let (mut page, mut bytes) = (Vec::<Event>::new(), 0);
+        for (key, event) in self.events.into_iter().rev() {
+            if floor.as_ref().is_some_and(|floor| key < *floor) {
+                break;
+            }
+            if page.len() == self.size || bytes > PAGE_BYTES_MAX {
+                let next = page.last().map(Event::key);
+                return (page, next);
+            }
+            bytes += event.texts().iter().map(|text| text.len()).sum::<usize>();
+            page.push(event);
+        }
+        (page, floor)
+    }
+}

@@ -1,0 +1,61 @@
+//! Decides which tenants a member may report on, and reads a tenant's former names from its first audit record.
+
+use crate::audit::RecordFields;
+use crate::backup::deleted;
+use crate::ids::TenantId;
+use crate::machine::operation::{Executor, Operation, StepAssignee};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// Whether the member's group has or had a database of the tenant. Records can arrive long after a move or a deletion.
+pub fn may_report(state: &State, member: &Name, tenant: &TenantId) -> bool {
+    let Some(group) = state.group_of_agent(member) else {
+        return false;
+    };
+    let live = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
+    let former = state.backups.get(tenant).into_iter().flat_map(|catalog| {
+        let last = catalog.deleted.iter().map(|deleted| &deleted.group);
+        last.chain(catalog.departures.iter().map(|departure| &departure.group))
+            .chain(catalog.kept.iter().map(|kept| &kept.group))
+    });
+    let stays = state.backups.values().flat_map(|catalog| &catalog.former);
+    let stays = stays.filter(|stay| stay.database == *tenant).map(|stay| &stay.group);
+    let erased = state.erasures.values().filter(|erasure| erasure.ids.contains(tenant));
+    let erased = erased.flat_map(|erasure| erasure.groups.keys());
+    let ran_here = |operation: &Operation| {
+        operation.steps.iter().any(|step| {
+            matches!(&step.executor, Executor::PrimaryOf(name) if *name == group.name)
+                || matches!(&step.addressee, StepAssignee::Agent(agent) if group.members.iter().any(|m| m.name == *agent))
+        })
+    };
+    let mut groups = live.into_iter().chain(former).chain(stays).chain(erased);
+    let mut operations = state.operations.values();
+    groups.any(|name| *name == group.name) || operations.any(|o| o.tenant == *tenant && ran_here(o))
+}
+
+/// The slug of an existing or deleted tenant, while State remembers it.
+pub fn slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a str> {
+    let known = deleted::slug_of(state, tenant).ok();
+    let known = known.or_else(|| state.erasures.get(tenant)?.slug.as_ref());
+    known.map(|slug| slug.as_str())
+}
+
+/// How a tenant came to be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Named(String),
+    /// It is this deleted tenant, under a new id and perhaps another slug.
+    Undeleted(TenantId),
+}
+
+/// Reads the first record of a tenant's shard.
+pub fn origin(first: &RecordFields) -> Option<Origin> {
+    let mut words = first.reason.split([' ', ';']);
+    match first.action.as_str() {
+        "tenant.create" | "tenant.import" | "tenant.clone" | "tenant.clone_masked" => {
+            Some(Origin::Named(words.next()?.to_owned()))
+        }
+        "tenant.undelete" => TenantId::parse(words.nth(1)?).ok().map(Origin::Undeleted),
+        _ => None,
+    }
+}

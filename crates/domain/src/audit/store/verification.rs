@@ -1,0 +1,144 @@
+//! The schedule on which the leader verifies the audit stores, and what it has found.
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::audit::checkpoint::Lock;
+use crate::backup::DAY_MS;
+use crate::cluster::version;
+use crate::digest::{self, Hash};
+use crate::ids::Stamp;
+use crate::machine::operation::clip;
+use crate::machine::state::State;
+use crate::values::Name;
+
+pub(super) const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=90 * DAY_MS;
+/// After a problem or a failure, so that an alert resolves soon after the repair.
+const RETRY_MS: u64 = 3_600_000;
+
+/// What the registry remembers of verifications.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Verification {
+    /// `None`: a day.
+    pub every_ms: Option<u64>,
+    /// When the last attempt ended.
+    pub attempted: Option<Stamp>,
+    /// When all stores were last read in full.
+    pub completed: Option<Stamp>,
+    /// Why the last attempt could not read all stores.
+    pub error: Option<String>,
+    pub problems: Option<Problems>,
+    /// The digest of the problems that an admin has accepted. Any other set of problems raises the alert again.
+    pub accepted: Option<Hash>,
+    /// By store, as last seen.
+    pub locks: OrdMap<Name, Lock>,
+}
+
+/// What one verification found missing or changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Problems {
+    pub count: u32,
+    pub first: String,
+    /// Of all their descriptions.
+    pub digest: Hash,
+}
+
+/// What came of one attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Attempt {
+    /// Among the stores that could be read.
+    pub problems: Option<Problems>,
+    /// Why a store could not be read.
+    pub error: Option<String>,
+    pub locks: OrdMap<Name, Lock>,
+}
+
+impl Problems {
+    /// `None` if there are none.
+    pub fn of(details: &[String]) -> Option<Problems> {
+        Some(Problems {
+            count: u32::try_from(details.len()).unwrap_or(u32::MAX),
+            first: clip(details.first()?),
+            digest: digest::of(details),
+        })
+    }
+
+    /// In one line.
+    pub fn summary(&self) -> String {
+        match self.count {
+            1 => self.first.clone(),
+            count => format!("{count} problems, the first: {}", self.first),
+        }
+    }
+}
+
+impl Verification {
+    pub fn is_empty(&self) -> bool {
+        *self == Verification::default()
+    }
+
+    /// The time between two verifications.
+    pub fn interval_ms(&self) -> u64 {
+        self.every_ms.unwrap_or(DAY_MS)
+    }
+
+    /// The problems that no admin has accepted.
+    pub fn open_problems(&self) -> Option<&Problems> {
+        self.problems.as_ref().filter(|problems| Some(problems.digest) != self.accepted)
+    }
+
+    pub(super) fn record(&mut self, attempt: Attempt, at: Stamp) {
+        // An attempt that could not read every store does not show that a problem has gone.
+        if attempt.error.is_none() || self.problems.is_none() {
+            self.problems = attempt.problems;
+        }
+        if attempt.error.is_none() {
+            self.completed = Some(at);
+        }
+        if self.problems.is_none() {
+            self.accepted = None;
+        }
+        self.attempted = Some(at);
+        self.error = attempt.error.as_deref().map(clip);
+        self.locks.extend(attempt.locks);
+    }
+}
+
+impl Attempt {
+    pub(super) fn summary(&self) -> String {
+        let problems = self.problems.as_ref().map(Problems::summary);
+        let error = self.error.as_ref().map(|error| format!("not checked: {}", clip(error)));
+        let parts: Vec<String> = problems.into_iter().chain(error).collect();
+        if parts.is_empty() { "intact".to_owned() } else { parts.join("; ") }
+    }
+}
+
+/// Whether the leader should verify the stores now.
+pub fn is_due(state: &State, now: Stamp) -> bool {
+    let known = &state.audit_verification;
+    let pause_ms = match known.error.is_some() || known.open_problems().is_some() {
+        true => known.interval_ms().min(RETRY_MS),
+        false => known.interval_ms(),
+    };
+    waited_ms(state, now).is_some_and(|ms| ms >= pause_ms)
+}
+
+/// Why a loss in the stores would go unnoticed: the last attempt failed, or none has ended for two intervals.
+pub fn unverified(state: &State, now: Stamp) -> Option<String> {
+    let known = &state.audit_verification;
+    let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.interval_ms().max(RETRY_MS));
+    let late = is_late.then(|| "the leader has not finished verifying the audit stores".to_owned());
+    known.error.clone().or(late)
+}
+
+/// The time since the last attempt, or else since the first store was added. `None` while nothing is signed.
+fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
+    if state.cluster.version < version::RELEASE_0_3 || state.checkpoints.last.is_none() {
+        return None;
+    }
+    let added = || state.backup_stores.values().map(|store| store.added).min();
+    Some(now.millis_since(state.audit_verification.attempted.or_else(added)?))
+}

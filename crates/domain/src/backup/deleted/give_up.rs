@@ -1,0 +1,41 @@
+//! Deletes a tenant that was lost with its group, without an agent, so that its names can be used again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::deleted;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::whole_server;
+
+/// Gives up a tenant of a fenced group. Its backups stay, as after any deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GiveUp {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub etag: String,
+    /// The slug, typed again.
+    pub confirm: String,
+}
+
+pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?.clone();
+    tenant.check_etag(&order.etag)?;
+    tenant.check_confirmed(&order.confirm)?;
+    tenant.check_not_held()?;
+    let group = &tenant.placement.group;
+    if !state.group(group)?.fenced {
+        let next = format!("its group is not fenced; if it is lost, run `reeve group fence {group}`");
+        return Err(tenant.wrong_state(&next));
+    }
+    if whole_server::tenants(state, group).any(|id| *id == tenant.id) {
+        return Err(tenant.wrong_state("its group is being recovered with it; wait for that"));
+    }
+    operation::abandon(state, at, "its tenant was given up", |o| o.tenant == tenant.id);
+    deleted::remember_status(state, &tenant.id);
+    let proof =
+        format!("given up with group {group}; whether its hosts still hold the database was not checked");
+    operation::release_at_once(state, at, actor, order.operation, &tenant, proof)
+}

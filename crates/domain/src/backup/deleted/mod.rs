@@ -1,0 +1,332 @@
+//! The final backup of a tenant that is being deleted, what is remembered of it afterwards, and bringing it back.
+
+pub mod give_up;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::restore::{self, Purpose, Source};
+use super::take::Take;
+use super::{BackupRef, Catalog, Kind, policy, verify};
+use crate::access::role::Scope;
+use crate::backup::wal_archive::deleted_tenants;
+use crate::cluster::version;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{self, Executor, Goal, Operation, StepResult, StepState, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+use crate::tenant::{self, Class, Create, Delete, Setting, Tenant};
+use crate::values::{Cidr, Claim, Name, Slug};
+
+/// A deleted tenant that still has backups, or that a WAL archive still holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeletedTenant {
+    pub at: Stamp,
+    /// Where it was.
+    pub group: Name,
+    pub legal_hold: bool,
+    pub profile: Profile,
+}
+
+/// What is needed to create a tenant like another one. It holds no secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Profile {
+    pub slug: Slug,
+    pub display_name: String,
+    pub regions: Vec<Name>,
+    pub class: Class,
+    /// Without the slug.
+    pub claims: Vec<Claim>,
+    pub channel: Name,
+    pub allowlist: Vec<Cidr>,
+    pub connections_max: u32,
+    pub settings: BTreeMap<String, Setting>,
+    pub labels: BTreeMap<String, String>,
+    pub locale: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub database_settings: crate::tenant::database_settings::DatabaseSettings,
+}
+
+/// The ids and secrets of a new tenant, made before the command is proposed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Identity {
+    pub id: TenantId,
+    pub operation: OperationId,
+    pub credential_a: Sealed,
+    pub credential_b: Sealed,
+    pub audit_key: Sealed,
+}
+
+impl Profile {
+    /// Of a tenant, which may have been deleted.
+    pub(super) fn of(state: &State, id: &TenantId) -> Result<Profile, Refusal> {
+        if let Some(deleted) = get(state, id) {
+            return Ok(deleted.profile.clone());
+        }
+        let tenant = state.tenant(id)?.clone();
+        let slug = Claim::Slug(tenant.slug.clone());
+        Ok(Profile {
+            claims: tenant.claims.iter().filter(|claim| **claim != slug).cloned().collect(),
+            slug: tenant.slug,
+            display_name: tenant.display_name,
+            regions: tenant.regions,
+            class: tenant.class,
+            channel: tenant.schema.channel,
+            allowlist: tenant.allowlist,
+            connections_max: tenant.connections_max,
+            settings: tenant.settings,
+            labels: tenant.labels,
+            locale: state.locales.get(id).cloned(),
+            database_settings: state.database_settings.get(id).cloned().unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn into_create(self, identity: Identity) -> Create {
+        Create {
+            id: identity.id,
+            operation: identity.operation,
+            slug: self.slug,
+            display_name: self.display_name,
+            regions: self.regions,
+            class: self.class,
+            claims: self.claims,
+            channel: self.channel,
+            target: 0,
+            allowlist: self.allowlist,
+            connections_max: self.connections_max,
+            settings: self.settings,
+            labels: self.labels,
+            credential_a: identity.credential_a,
+            credential_b: identity.credential_b,
+            audit_key: identity.audit_key,
+            turn: Default::default(),
+            locale: self.locale,
+            zone: None,
+            encrypted: false,
+            database_settings: self.database_settings,
+        }
+    }
+}
+
+/// What is remembered of a deleted tenant.
+pub fn get<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a DeletedTenant> {
+    let deleted = state.backups.get(tenant)?.deleted.as_deref();
+    // A restore of the registry can find that the tenant exists after all.
+    deleted.filter(|_| !state.tenants.contains_key(tenant))
+}
+
+/// The deleted tenant with this id, or the one with this slug that was deleted last.
+pub fn find<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
+    let deleted = state.backups.keys().filter_map(|id| Some((id, get(state, id)?)));
+    let named = deleted.filter(|(id, deleted)| id.as_str() == text || deleted.profile.slug.as_str() == text);
+    named.max_by_key(|(_, deleted)| deleted.at).map(|(id, _)| id)
+}
+
+/// The slug of a tenant, which may have been deleted.
+pub fn slug_of<'a>(state: &'a State, tenant: &TenantId) -> Result<&'a Slug, Refusal> {
+    match get(state, tenant) {
+        Some(deleted) => Ok(&deleted.profile.slug),
+        None => Ok(&state.tenant(tenant)?.slug),
+    }
+}
+
+/// When the last backups of a deleted tenant expire. `None` if it exists, or is under a legal hold.
+pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
+    let deleted = get(state, tenant).filter(|deleted| !deleted.legal_hold)?;
+    Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
+}
+
+/// Whether this is the catalog of a deleted tenant of which something is left to restore or to delete.
+pub(super) fn is_remembered(state: &State, catalog: &Catalog) -> bool {
+    catalog.deleted.as_ref().is_some_and(|deleted| {
+        let policy = catalog.policy.or(state.backup_policy).unwrap_or_default();
+        let is_retained = deleted.legal_hold || state.clock.millis_since(deleted.at) < policy.span_ms();
+        let mut stays = catalog.former.iter();
+        catalog.holds_data() || (is_retained && stays.any(|stay| deleted_tenants::is_archived(state, stay)))
+    })
+}
+
+/// Records whether a tenant is suspended, before its deletion changes its status.
+pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
+    let Some(tenant) = state.tenants.get(id).filter(|tenant| tenant.has_database()) else {
+        return;
+    };
+    let was_suspended = tenant.status == tenant::Status::Suspended;
+    // Without a store there is no undelete, and the cluster version may be from before backups.
+    if !state.backup_stores.is_empty() {
+        super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
+    }
+}
+
+/// Called just before a tenant is removed. Its group has dropped its replaced databases with it.
+pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
+    let Ok(profile) = Profile::of(state, &tenant.id) else {
+        return;
+    };
+    let known = state.backups.get(&tenant.id);
+    let mut catalog = known.map(|known| Catalog::clone(known)).unwrap_or_default();
+    deleted_tenants::record(state, tenant, &mut catalog);
+    catalog.kept.retain(|kept| kept.group != tenant.placement.group);
+    catalog.deleted = Some(Box::new(DeletedTenant {
+        at,
+        group: tenant.placement.group.clone(),
+        legal_hold: tenant.legal_hold,
+        profile,
+    }));
+    match is_remembered(state, &catalog) {
+        true => state.backups.insert(tenant.id.clone(), catalog.into()),
+        false => state.backups.remove(&tenant.id),
+    };
+}
+
+/// A deletion that first takes a backup, and loads it once. Until both have succeeded, the deletion can be undone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FinalBackup {
+    pub take: Take,
+    /// What the tenant goes back to if the backup fails. Set when the operation begins.
+    pub status: Option<tenant::Status>,
+}
+
+/// Opens the deletion of a tenant that has a store. Clients are cut off before the backup, so it has their last commit.
+pub(crate) fn delete_with_backup(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Delete,
+) -> Result<Change, Refusal> {
+    let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, Kind::Final)?;
+    let drills = !order.skip_drill && state.cluster.version >= version::RELEASE_0_2;
+    let goals = [
+        Goal::CloseDoors,
+        Goal::TakeBackup,
+        Goal::LoadDatabase,
+        // This drops the loaded database too.
+        Goal::DropDatabase,
+        Goal::DropRoles,
+        Goal::ProveAbsence,
+        Goal::Release,
+    ];
+    let goals = goals.into_iter().filter(|goal| drills || *goal != Goal::LoadDatabase);
+    let new = NewTask {
+        id: order.operation,
+        kind: operation::Kind::Offboard,
+        tenant: order.tenant,
+        task: Task::Delete(FinalBackup { take, status: None }),
+        steps: goals.map(|goal| (goal, Executor::Primary)).collect(),
+        turn: order.turn,
+    };
+    task::start(state, at, actor, new)
+}
+
+impl Workflow for FinalBackup {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        state.tenant(tenant)?.check_not_held()
+    }
+
+    fn begin(&mut self, state: &State, tenant: &TenantId) {
+        self.status = state.tenants.get(tenant).map(|tenant| tenant.status);
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        self.take.step_done(state, at, operation, result)
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        self.take.ended(state, at, operation);
+        if let Some(load) = operation.step(Goal::LoadDatabase).filter(|load| load.attempt > 0) {
+            verify::record(state, at, operation, &self.take.backup, load.state == StepState::Done);
+        }
+        if let Some(status) = self.status.filter(|_| operation.status == operation::Status::Undone) {
+            // The tenant is there: this operation holds it.
+            let _ = state.set_status(&operation.tenant, at, status);
+        }
+    }
+
+    fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
+        let why = "its final backup is taken; wait for the deletion, then run `reeve tenant undelete`";
+        let load = operation.step(Goal::LoadDatabase);
+        let is_checked =
+            self.take.data_time.is_some() && load.is_none_or(|load| load.state == StepState::Done);
+        is_checked.then_some(("being deleted", why))
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        self.take.backups()
+    }
+}
+
+/// Brings a deleted tenant back from its last verified backup. It gets a new id, since ids are never used again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Undelete {
+    pub tenant: TenantId,
+    pub identity: Identity,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+}
+
+pub(super) fn undelete(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Undelete,
+) -> Result<Change, Refusal> {
+    if let Ok(tenant) = state.tenant(&order.tenant) {
+        return Err(tenant.wrong_state("only a deleted tenant can be undeleted"));
+    }
+    let source = Source::of(super::find(state, &order.tenant, None)?);
+    let create = Profile::of(state, &order.tenant)?.into_create(order.identity);
+    let restore = restore::Restore::new(source, Purpose::Undelete(order.tenant));
+    restore::into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
+}
+
+/// Gives an undeleted tenant the backups, the window, the policy, the hold, the status and the principals of the one that it was.
+pub(super) fn inherit(
+    state: &mut State,
+    at: Stamp,
+    former: &TenantId,
+    tenant: &TenantId,
+) -> Result<(), Refusal> {
+    let legal_hold = policy::is_held(state, former);
+    let was_suspended = state.backups.get(former).is_some_and(|c| c.was_suspended);
+    state.edit_tenant(tenant, at, |tenant| {
+        tenant.legal_hold |= legal_hold;
+        if was_suspended {
+            tenant.status = tenant::Status::Suspended;
+        }
+        Ok(())
+    })?;
+    let (backups, stays, policy) = super::edit(state, former, |c| {
+        c.restore_failure = None;
+        (std::mem::take(&mut c.backups), std::mem::take(&mut c.former), c.policy)
+    });
+    super::edit(state, tenant, |catalog| {
+        catalog.backups = backups;
+        catalog.former = stays;
+        catalog.policy = catalog.policy.or(policy);
+    });
+    for mut principal in state.principals.clone().values().cloned() {
+        if let Scope::Tenants(tenants) = &mut principal.scope
+            && tenants.contains(former)
+        {
+            tenants.insert(tenant.clone());
+            principal.modified = state.revision.next();
+            state.principals.insert(principal.id.clone(), principal);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! Tenants that are copies of others: making one with rules or an expiry, and deleting it when that has come.
+
+use serde::{Deserialize, Serialize};
+
+use super::Request;
+use crate::backup::restore::{self, CloneTenant};
+use crate::cluster::version;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::SchedulingOptions;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::{self, Delete, Tenant};
+
+pub const LIFETIME_MS_MIN: u64 = 1_000;
+pub const LIFETIME_MS_MAX: u64 = 3_650 * 86_400_000;
+
+/// What is recorded about a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantCopy {
+    pub original: TenantId,
+    pub masked: bool,
+    /// `None`: it is kept.
+    pub expires: Option<Stamp>,
+}
+
+/// Makes a copy that is masked, expires, or both.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MakeCopy {
+    pub clone: CloneTenant,
+    pub mask: Option<Request>,
+    pub lifetime_ms: Option<u64>,
+}
+
+/// Changes when a copy expires.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetExpiry {
+    pub tenant: TenantId,
+    /// From now. `None`: it is kept.
+    pub lifetime_ms: Option<u64>,
+    /// The slug, typed again.
+    pub confirm: String,
+    /// Jobs and change streams no longer skip it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub go_live: bool,
+}
+
+/// Deletes a copy, if it is still due.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExpireCopy {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+}
+
+impl MakeCopy {
+    pub(crate) fn plain(clone: CloneTenant) -> MakeCopy {
+        MakeCopy { clone, mask: None, lifetime_ms: None }
+    }
+
+    /// The detail of its audit record.
+    pub(crate) fn summary(&self) -> String {
+        let clone = &self.clone;
+        let mut reason = format!("{} from {} of {}", clone.slug, clone.point, clone.original);
+        if let Some(lifetime_ms) = self.lifetime_ms {
+            reason += &format!("; expires in {} s", lifetime_ms / 1_000);
+        }
+        match &self.mask {
+            Some(mask) => format!("{reason}; {}", mask.rules.summary()),
+            None => reason,
+        }
+    }
+}
+
+pub(crate) fn make(state: &mut State, at: Stamp, actor: &str, order: MakeCopy) -> Result<Change, Refusal> {
+    let id = order.clone.identity.id.clone();
+    let copy = TenantCopy {
+        original: order.clone.original.clone(),
+        masked: order.mask.is_some(),
+        expires: order.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms)),
+    };
+    let masking = order.mask.map(|mask| mask.accept(state, &order.clone.identity.operation));
+    let change = restore::clone_tenant(state, at, actor, order.clone, masking)?;
+    if state.cluster.version >= version::RELEASE_0_2 {
+        state.masks.copies.insert(id, copy);
+    }
+    Ok(change)
+}
+
+pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?.clone();
+    if order.go_live {
+        return go_live(state, at, &tenant, order);
+    }
+    let Some(copy) = state.masks.copies.get_mut(&tenant.id) else {
+        return Err(tenant.wrong_state("only a copy can expire; delete it with `reeve tenant delete`"));
+    };
+    if tenant.status == tenant::Status::Deleting {
+        return Err(tenant.wrong_state("its deletion has begun; make another copy"));
+    }
+    if order.lifetime_ms.is_some() {
+        tenant.check_confirmed(&order.confirm)?;
+    }
+    copy.expires = order.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms));
+    Ok(Change::tenant(&tenant.id))
+}
+
+fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> Result<Change, Refusal> {
+    if order.lifetime_ms.is_some() {
+        return Err(Refusal::field("expire_after", "cannot be set for a copy that goes live"));
+    }
+    tenant.check_has_database()?;
+    if state.cdc.copies.remove(&tenant.id).is_none() {
+        return Err(tenant.wrong_state("it is already live"));
+    }
+    tenant.check_confirmed(&order.confirm)?;
+    if let Some(copy) = state.masks.copies.get_mut(&tenant.id) {
+        copy.expires = None;
+    }
+    crate::stream::cdc::follow_channel(state, &tenant.id);
+    // Caches compare resolutions by the tenant's revision.
+    state.edit_tenant(&tenant.id, at, |_| Ok(()))
+}
+
+/// For a restored registry: a person may have decided to keep a copy after the registry's backup was made.
+pub(crate) fn keep_all(state: &mut State) {
+    let copies = std::mem::take(&mut state.masks.copies).into_iter();
+    let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));
+    state.masks.copies = kept.collect();
+}
+
+/// Whether a tenant is a copy that will be deleted. It then gets no scheduled backups, which would outlive it.
+pub fn expires(state: &State, tenant: &TenantId) -> bool {
+    state.masks.copies.get(tenant).is_some_and(|copy| copy.expires.is_some())
+}
+
+/// The copies to delete now.
+pub fn due(state: &State, now: Stamp) -> impl Iterator<Item = &TenantId> {
+    state.masks.copies.keys().filter(move |id| is_due(state, id, now))
+}
+
+/// A copy waits for its legal hold to be lifted, and for the operation that holds it.
+fn is_due(state: &State, id: &TenantId, now: Stamp) -> bool {
+    let expires = state.masks.copies.get(id).and_then(|copy| copy.expires);
+    expires.is_some_and(|expires| expires <= now)
+        && state.tenants.get(id).is_some_and(|tenant| {
+            !tenant.legal_hold
+                && tenant.has_database()
+                && state.is_steady(&tenant.placement.group)
+                && tenant.operation.is_none()
+        })
+}
+
+pub(crate) fn expire(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: ExpireCopy,
+) -> Result<Change, Refusal> {
+    if !is_due(state, &order.tenant, at) {
+        return Ok(Change::none());
+    }
+    let delete = Delete {
+        confirm: state.tenant(&order.tenant)?.slug.to_string(),
+        tenant: order.tenant,
+        operation: order.operation,
+        etag: String::new(),
+        turn: SchedulingOptions::default(),
+        skip_backup: true,
+        skip_drill: false,
+    };
+    tenant::delete(state, at, actor, delete)
+}

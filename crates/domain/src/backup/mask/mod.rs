@@ -1,0 +1,88 @@
+//! Masked copies and exports, and copies that expire.
+//!
+//! Only an agent sees rows, so only it can compare rules with columns. The registry passes them on.
+
+pub mod copy;
+pub mod rules;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use self::rules::Rules;
+use crate::backup;
+use crate::ids::{OperationId, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::secret::Sealed;
+
+/// What an agent lists with its steps if it can mask.
+pub const CAPABILITY: &str = "mask";
+
+/// What the registry keeps about copies and their keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Masks {
+    /// The tenants that were made as copies of others.
+    pub copies: OrdMap<TenantId, copy::TenantCopy>,
+    /// The keys that callers supplied, until their operations end. An operation itself is archived, beyond rotation.
+    pub keys: OrdMap<OperationId, Sealed>,
+}
+
+/// How a caller wants rows to be masked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    pub rules: Rules,
+    /// `None`: the agent makes a random one.
+    pub key: Option<Sealed>,
+}
+
+/// How an operation masks rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Masking {
+    /// Emptied when the operation ends.
+    pub rules: Rules,
+    /// Its key is in [`Masks::keys`].
+    pub has_key: bool,
+}
+
+impl Masks {
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty() && self.keys.is_empty()
+    }
+}
+
+impl Request {
+    /// Stores the key for an operation that is about to be opened.
+    pub(crate) fn accept(self, state: &mut State, operation: &OperationId) -> Box<Masking> {
+        let has_key = self.key.is_some();
+        state.masks.keys.extend(self.key.map(|key| (operation.clone(), key)));
+        Box::new(Masking { rules: self.rules, has_key })
+    }
+}
+
+/// The associated data with which the root key encrypts a caller's key.
+pub fn key_aad(operation: &OperationId) -> String {
+    format!("mask_key/{operation}")
+}
+
+/// Refuses a tenant whose primary's agent cannot mask.
+pub(crate) fn check_supported(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    let group = state.group(&state.tenant(tenant)?.placement.group)?;
+    let primary = group.primary_member();
+    match primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY)) {
+        true => Ok(()),
+        false => Err(Refusal::AgentTooOld { agent: group.primary.clone(), step: CAPABILITY.to_owned() }),
+    }
+}
+
+/// The masking rules that a command carries.
+pub fn rules_of(command: &backup::Command) -> Option<&Rules> {
+    match command {
+        backup::Command::MakeCopy(order) => order.mask.as_ref().map(|mask| &mask.rules),
+        backup::Command::ExportMasked(order) => Some(&order.mask.rules),
+        backup::Command::DraftMaskRules(order) => order.rules.as_ref(),
+        _ => None,
+    }
+}

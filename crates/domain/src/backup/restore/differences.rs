@@ -1,0 +1,29 @@
+//! Differences between a loaded database and its source. They fail the load, unless the request accepts them.
+
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// The reason of an operation whose load found differences.
+pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
+/// An agent lists this with its steps if it records definitions and row hashes, compares them, and can accept differences.
+pub const CAPABILITY: &str = "accept_differences";
+/// How many differences an operation keeps.
+pub const KEPT_MAX: usize = 50;
+
+/// Whether the agent of a group's primary has the capability.
+pub fn is_supported(state: &State, group: &Name) -> bool {
+    let primary = state.groups.get(group).and_then(|group| group.primary_member());
+    primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY))
+}
+
+/// An older agent would ignore the request to accept differences.
+pub(crate) fn check_supported(state: &State, group: &Name) -> Result<(), Refusal> {
+    match is_supported(state, group) {
+        true => Ok(()),
+        false => Err(Refusal::AgentTooOld {
+            agent: state.group(group)?.primary.clone(),
+            step: CAPABILITY.to_owned(),
+        }),
+    }
+}

@@ -1,0 +1,672 @@
+//! The operations that load a database under another name, verify it, and swap it in.
+//!
+//! ```text
+//! restore:                            [take_backup] ─► load_database ─► swap_database
+//! undo:                                                                 swap_database
+//! clone, undelete, import, recover:   create roles, an empty database and HBA rules ─► the same ─► checks ─► activate
+//! ```
+//! An import that follows its source has `receive_changes` and `finish_copy` in place of `swap_database`.
+//! A point in time is first made into an ordinary backup, by `take_backup` on a scratch server.
+
+pub mod differences;
+pub mod window;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::deleted::{self, Identity, Profile};
+use super::take::Take;
+use super::wal_archive::ArchiveRef;
+use super::{Backup, BackupRef, KeptDatabase, policy, verify};
+use crate::backup::mask::{self, Masking};
+use crate::backup::wal_archive::deleted_tenants;
+use crate::group::external::features::{self, Feature};
+use crate::group::{self, encryption};
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{
+    self, Executor, Goal, Kind, Operation, SchedulingOptions, Status, StepResult, Task,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::online::{Online, Options, SwitchMode};
+use crate::relocation::whole_server::ServerRestore;
+use crate::tenant::{self, Create, Tenant};
+use crate::values::{Name, Slug};
+
+/// Replaced databases that one tenant may have. Each is a full copy on its group's disks.
+pub const KEPT_MAX: usize = 8;
+
+/// What a person asks to restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Point {
+    Latest,
+    Backup(BackupId),
+    /// Microseconds since the Unix epoch.
+    Time(i64),
+    /// The last time that the WAL archive holds of the tenant.
+    LatestTime,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Point::Latest => f.write_str("the latest backup"),
+            Point::LatestTime => f.write_str("the latest time"),
+            Point::Backup(id) => write!(f, "backup {id}"),
+            Point::Time(micros) => f.write_str(&Stamp(micros.unsigned_abs() / 1_000).rfc3339()),
+        }
+    }
+}
+
+/// Where the database comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Source {
+    Backup {
+        backup: BackupRef,
+        data_time: Stamp,
+    },
+    /// A group's WAL archive, up to a time in microseconds since the Unix epoch, or to its end.
+    Archive {
+        archive: ArchiveRef,
+        micros: Option<i64>,
+        take: Take,
+        /// If the archive ends before that time, it is restored to its end.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        or_end: bool,
+    },
+    /// A dump that the operation's actor sends to the agent.
+    Upload {
+        schema_version: Option<u32>,
+    },
+    /// A database that an earlier restore replaced.
+    Kept(KeptDatabase),
+    /// The whole server of a lost group, restored in place of the target's.
+    Server(ServerRestore),
+}
+
+/// What becomes of the database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Purpose {
+    /// It replaces the tenant's own, which is kept.
+    Replace,
+    /// It is a new tenant's first, from a dump or from a backup of this tenant.
+    NewTenant(Option<TenantId>),
+    /// It is the first of a new tenant that takes the place of this deleted one.
+    Undelete(TenantId),
+    /// The tenant has left a lost group, and goes back to it with this status if the operation fails.
+    Recover { from: Name, status: tenant::Status },
+}
+
+/// A restore in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    pub source: Source,
+    pub purpose: Purpose,
+    pub loaded: Option<Loaded>,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masking: Option<Box<Masking>>,
+    /// Set for an import whose client applies the source's changes after the dump.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow: Option<Box<Online>>,
+}
+
+/// The result of the step `load_database`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Loaded {
+    pub schema_version: u32,
+    pub schema_checksum: String,
+    pub rows: u64,
+    /// The first of the differences that were accepted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<String>,
+    /// Versions that the database has beyond a missing one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_versions: Vec<u32>,
+}
+
+/// Replaces a tenant's database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replace {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub point: Point,
+    /// The slug, typed again.
+    pub confirm: String,
+    pub turn: SchedulingOptions,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+}
+
+/// Swaps the last replaced database back in, and keeps the present one in its place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Undo {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// The slug, typed again.
+    pub confirm: String,
+    pub turn: SchedulingOptions,
+}
+
+/// Restores a tenant, which may have been deleted, into a new one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CloneTenant {
+    pub original: TenantId,
+    pub point: Point,
+    pub slug: Slug,
+    pub identity: Identity,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+}
+
+/// Creates a tenant from a dump.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Import {
+    pub create: Create,
+    /// `None`: as the dump's migration history says.
+    pub schema_version: Option<u32>,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+    /// Set if the client applies the source's changes after the dump.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow: Option<SwitchMode>,
+}
+
+/// Restores a tenant of a lost group on another group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Recover {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub from: Name,
+    pub to: Name,
+    /// Uses its last verified backup, also if the lost group has a WAL archive.
+    pub from_backup: bool,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+}
+
+pub(super) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace) -> Result<Change, Refusal> {
+    state.tenant(&order.tenant)?.check_confirmed(&order.confirm)?;
+    let source = Source::at(state, at, &order.tenant, &order.point, &order.operation)?;
+    let restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
+    restore.start(state, at, actor, order.operation, order.tenant, order.turn)
+}
+
+pub(super) fn undo(state: &mut State, at: Stamp, actor: &str, order: Undo) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    tenant.check_confirmed(&order.confirm)?;
+    let restore = Restore::new(Source::Kept(last_kept(state, tenant)?.clone()), Purpose::Replace);
+    restore.start(state, at, actor, order.operation, order.tenant, order.turn)
+}
+
+fn last_kept<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a KeptDatabase, Refusal> {
+    let last = state.backups.get(&tenant.id).and_then(|c| c.kept.last());
+    // What a move left behind has lost its owner and its grants.
+    last.filter(|kept| Some(kept.replaced) > window::arrival(state, &tenant.id))
+        .filter(|kept| kept.group == tenant.placement.group && !kept.dropping)
+        .ok_or_else(|| {
+            tenant.wrong_state("it has no replaced database to bring back; restore a backup instead")
+        })
+}
+
+pub(crate) fn clone_tenant(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: CloneTenant,
+    masking: Option<Box<Masking>>,
+) -> Result<Change, Refusal> {
+    let source = Source::at(state, at, &order.original, &order.point, &order.identity.operation)?;
+    let mut profile = Profile {
+        display_name: order.slug.to_string(),
+        slug: order.slug,
+        claims: Vec::new(),
+        ..Profile::of(state, &order.original)?
+    };
+    // Policies that protect the original's data by its labels must protect the copy too.
+    if !state.policies.are_in_force() {
+        profile.labels.clear();
+    }
+    let create = profile.into_create(order.identity);
+    let restore = Restore { masking, ..Restore::new(source, Purpose::NewTenant(Some(order.original))) };
+    into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
+}
+
+pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -> Result<Change, Refusal> {
+    let channel = &order.create.channel;
+    let newest = state.schemas.get(channel).map(|pushed| pushed.versions.len());
+    if let Some((version, newest)) = order.schema_version.zip(newest).filter(|(v, n)| *v as usize > *n) {
+        let newest = crate::schema::migration::version_names::label(state, channel, newest as u32);
+        let why = format!("channel {channel} has no version {version}; its newest is {newest}");
+        return Err(Refusal::field("import.schema_version", why));
+    }
+    let source = Source::Upload { schema_version: order.schema_version };
+    let mut restore = Restore::new(source, Purpose::NewTenant(None)).accepting(order.accept_differences);
+    restore.follow =
+        order.follow.map(|switch_mode| Online::new(Options { switch_mode, ..Options::default() }));
+    into_new_tenant(state, at, actor, order.create, restore)
+}
+
+pub(super) fn into_new_tenant(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    mut create: Create,
+    restore: Restore,
+) -> Result<Change, Refusal> {
+    if let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose {
+        create.encrypted = state.encryption.tenants.contains(original);
+    }
+    let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
+    // The original may have been recovered in another region, because its home was lost.
+    let fallback = match &restore.purpose {
+        Purpose::NewTenant(Some(original))
+            if state.cluster.version >= crate::cluster::version::RELEASE_0_3 =>
+        {
+            let group = state.tenants.get(original).and_then(|t| state.groups.get(&t.placement.group));
+            group.map(|group| group.region.clone())
+        }
+        _ => None,
+    };
+    tenant::reserve(state, at, create, fallback.as_ref())?;
+    match &restore.purpose {
+        Purpose::NewTenant(Some(_)) => crate::stream::cdc::mark_copy(state, &tenant),
+        Purpose::Undelete(original) if state.cdc.copies.contains(original) => {
+            crate::stream::cdc::mark_copy(state, &tenant)
+        }
+        _ => crate::stream::cdc::follow_channel(state, &tenant),
+    }
+    restore.start(state, at, actor, operation, tenant, scheduling)
+}
+
+/// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
+/// Without a `source`, it is the end of the WAL archive or the last backup.
+pub(crate) fn recover(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Recover,
+    source: Option<Source>,
+) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?.clone();
+    if tenant.placement.group != order.from {
+        return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
+    }
+    if !state.group(&order.from)?.fenced {
+        let next = format!("its group is not fenced; if it is lost, run `reeve group fence {}`", order.from);
+        return Err(tenant.wrong_state(&next));
+    }
+    group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
+    // If the target of an earlier recovery is lost too, the data is still that of the group before it.
+    let (from, status) = match state.holder(&tenant.id).and_then(|o| o.task.as_deref()) {
+        Some(Task::Restore(Restore { purpose: Purpose::Recover { from, status }, .. })) => {
+            (from.clone(), *status)
+        }
+        _ => (order.from, tenant.status),
+    };
+    if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
+        return Err(tenant.wrong_state("only an active or a suspended tenant can be recovered"));
+    }
+    let archive = window::archive_to_end(state, &tenant, &from).filter(|_| !order.from_backup);
+    let source = match (source, archive) {
+        (Some(source), _) => source,
+        (None, Some(archive)) => Source::archive(state, &tenant, archive, None, &order.operation)?,
+        (None, None) => Source::of(super::find(state, &tenant.id, None)?),
+    };
+    operation::abandon(state, at, "its group was lost", |o| o.tenant == tenant.id);
+    state.set_placement(&tenant.id, at, &order.to)?;
+    state.edit_tenant(&tenant.id, at, |tenant| {
+        tenant.status = tenant::Status::Provisioning;
+        tenant.operation = Some(order.operation.clone());
+        tenant.unready = None;
+        Ok(())
+    })?;
+    let restore = Restore::new(source, Purpose::Recover { from, status }).accepting(order.accept_differences);
+    restore.start(state, at, actor, order.operation, tenant.id, SchedulingOptions::default())
+}
+
+impl Source {
+    pub(super) fn of(backup: &Backup) -> Source {
+        Source::Backup { backup: backup.at.clone(), data_time: backup.data_time }
+    }
+
+    fn at(
+        state: &State,
+        now: Stamp,
+        tenant: &TenantId,
+        point: &Point,
+        operation: &OperationId,
+    ) -> Result<Source, Refusal> {
+        let (part, micros) = match point {
+            Point::Latest => return super::find(state, tenant, None).map(Source::of),
+            Point::Backup(id) => return super::find(state, tenant, Some(id)).map(Source::of),
+            Point::Time(micros) => (window::part_at(state, tenant, *micros, now)?, Some(*micros)),
+            Point::LatestTime => {
+                let part = window::last_part(state, tenant, now)?;
+                (part, (!part.holds_end).then_some(part.range.until.0 as i64 * 1_000))
+            }
+        };
+        Ok(Source::Archive {
+            archive: part.archive.clone(),
+            micros,
+            take: match state.tenants.get(part.database) {
+                Some(tenant) => Take::new(state, tenant, operation, super::Kind::PointInTime)?,
+                None => deleted_tenants::take(state, &part, operation)?,
+            },
+            or_end: *point == Point::LatestTime && micros.is_some(),
+        })
+    }
+
+    pub(crate) fn archive(
+        state: &State,
+        tenant: &Tenant,
+        archive: ArchiveRef,
+        micros: Option<i64>,
+        operation: &OperationId,
+    ) -> Result<Source, Refusal> {
+        Ok(Source::Archive {
+            archive,
+            micros,
+            take: Take::new(state, tenant, operation, super::Kind::PointInTime)?,
+            or_end: false,
+        })
+    }
+
+    /// The restored database holds what was committed by then.
+    pub fn data_time(&self) -> Option<Stamp> {
+        match self {
+            Source::Backup { data_time, .. } => Some(*data_time),
+            Source::Archive { take, .. } => take.data_time,
+            Source::Kept(kept) => Some(kept.replaced),
+            Source::Server(server) => server.data_time,
+            Source::Upload { .. } => None,
+        }
+    }
+}
+
+impl Restore {
+    pub(super) fn new(source: Source, purpose: Purpose) -> Restore {
+        Restore { source, purpose, loaded: None, accept_differences: false, masking: None, follow: None }
+    }
+
+    pub(super) fn accepting(self, accept_differences: bool) -> Restore {
+        Restore { accept_differences, ..self }
+    }
+
+    fn start(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+        id: OperationId,
+        tenant: TenantId,
+        scheduling: SchedulingOptions,
+    ) -> Result<Change, Refusal> {
+        let load: &[Goal] = match self.source {
+            Source::Archive { .. } => &[Goal::TakeBackup, Goal::LoadDatabase, Goal::SwapDatabase],
+            Source::Upload { .. } if self.follow.is_some() => {
+                &[Goal::LoadDatabase, Goal::ReceiveChanges, Goal::FinishCopy]
+            }
+            Source::Backup { .. } | Source::Upload { .. } => &[Goal::LoadDatabase, Goal::SwapDatabase],
+            Source::Kept(_) => &[Goal::SwapDatabase],
+            Source::Server(_) => &[],
+        };
+        let before: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
+        let after: &[Goal] = &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate];
+        let (kind, goals) = match self.purpose {
+            Purpose::Replace => (Kind::Restore, load.to_vec()),
+            Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
+            Purpose::Recover { .. } => match &self.source {
+                Source::Server(server) => (Kind::Recover, server.goals()),
+                _ => (Kind::Recover, [before, load, after].concat()),
+            },
+        };
+        if matches!(self.source, Source::Archive { .. }) {
+            let replays = self.executor(state, Goal::TakeBackup).group(state, &tenant)?;
+            features::require(state, &replays.name, Feature::PointInTimeRestore, "source.time")?;
+        }
+        if self.follow.is_some() {
+            let group = &state.tenant(&tenant)?.placement.group;
+            features::require(state, group, Feature::OnlineMovesIn, "import.follow")?;
+        }
+        self.check_encryption(state, state.tenant(&tenant)?)?;
+        if self.accept_differences {
+            differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
+        }
+        if self.masking.is_some() {
+            self.check_can_mask(state, &tenant)?;
+        }
+        let new = NewTask {
+            id,
+            kind,
+            tenant,
+            steps: goals.into_iter().map(|goal| (goal, self.executor(state, goal))).collect(),
+            task: Task::Restore(self),
+            turn: scheduling,
+        };
+        task::start(state, at, actor, new)
+    }
+
+    /// An archive whose own group is lost would be replayed on the copy's host, unmasked.
+    fn check_can_mask(&self, state: &State, copy: &TenantId) -> Result<(), Refusal> {
+        if matches!(self.source, Source::Archive { .. })
+            && self.executor(state, Goal::TakeBackup) == Executor::Primary
+        {
+            let why = "the group that wrote this WAL is fenced, and replaying it on the copy's host would put unmasked \
+                       rows there; copy a backup instead";
+            return Err(Refusal::field("source.time", why));
+        }
+        mask::check_supported(state, copy)
+    }
+
+    /// Checks the groups that get a new copy of the data. One that replays an archive gets every tenant in it.
+    fn check_encryption(&self, state: &State, tenant: &Tenant) -> Result<(), Refusal> {
+        let is_required = encryption::is_required_by(state, tenant);
+        let own = state.group(&tenant.placement.group)?;
+        let obstacle = match &self.source {
+            Source::Kept(_) => None,
+            Source::Archive { archive, .. } => {
+                let origin = state.groups.get(&archive.group);
+                let is_shared = origin.is_some_and(|group| encryption::is_required_of(state, group));
+                let replays = origin.filter(|group| !group.fenced).unwrap_or(own);
+                encryption::obstacle(state, own, is_required)
+                    .or_else(|| encryption::obstacle(state, replays, is_required || is_shared))
+            }
+            _ => encryption::obstacle(state, own, is_required),
+        };
+        obstacle
+            .map_or(Ok(()), |why| Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`"))))
+    }
+
+    /// Only the primary that writes an archive can send its last WAL there on demand.
+    fn executor(&self, state: &State, goal: Goal) -> Executor {
+        match (&self.source, goal) {
+            (Source::Archive { archive, .. }, Goal::TakeBackup)
+                if state.group(&archive.group).is_ok_and(|g| !g.fenced) =>
+            {
+                Executor::PrimaryOf(archive.group.clone())
+            }
+            _ => Executor::Primary,
+        }
+    }
+
+    /// Records the new database's schema version, and keeps the one that it replaced.
+    fn swapped(&self, state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
+        let tenant = state.tenant(&operation.tenant)?.clone();
+        let (version, checksum, brought_back) = match (&self.source, &self.loaded) {
+            (Source::Kept(kept), _) => (kept.schema_version, &kept.schema_checksum, Some(&kept.name)),
+            (_, Some(loaded)) => (loaded.schema_version, &loaded.schema_checksum, None),
+            (_, None) => return Err(task::missing_result()),
+        };
+        state.set_schema(&tenant.id, at, version, checksum)?;
+        if let Some(loaded) = &self.loaded {
+            let later = loaded.later_versions.iter().filter(|later| **later > version);
+            state.migrations.set_later(&tenant.id, later.copied().collect());
+        }
+        if self.purpose != Purpose::Replace {
+            return Ok(());
+        }
+        state.set_placement(&tenant.id, at, &tenant.placement.group)?;
+        let kept = KeptDatabase {
+            name: super::kept_database(&tenant.id, &operation.id),
+            group: tenant.placement.group,
+            replaced: at,
+            until: at.plus_millis(policy::of(state, &tenant.id).keep_replaced_ms),
+            schema_version: tenant.schema.applied,
+            schema_checksum: tenant.schema.checksum,
+            dropping: false,
+        };
+        super::edit(state, &tenant.id, |catalog| {
+            catalog.kept.retain(|kept| Some(&kept.name) != brought_back);
+            catalog.kept.push(kept);
+            catalog.replaced = Some(at);
+        });
+        Ok(())
+    }
+
+    fn activated(&self, state: &mut State, at: Stamp, tenant: &TenantId) -> Result<(), Refusal> {
+        match &self.purpose {
+            Purpose::Undelete(former) => deleted::inherit(state, at, former, tenant),
+            Purpose::Recover { from, status } => {
+                window::depart(state, at, tenant, from);
+                super::edit(state, tenant, |catalog| {
+                    catalog.kept.retain(|kept| kept.group != *from);
+                    // Its last backup may be from after that time.
+                    if let Source::Server(ServerRestore { micros: Some(_), .. })
+                    | Source::Archive { micros: Some(_), .. } = self.source
+                    {
+                        catalog.replaced = Some(at);
+                    }
+                });
+                state.set_status(tenant, at, *status)
+            }
+            Purpose::Replace | Purpose::NewTenant(_) => Ok(()),
+        }
+    }
+}
+
+impl Workflow for Restore {
+    /// Only a replacement waits for its tenant; the others hold theirs from the start.
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        tenant.check_has_database()?;
+        self.check_encryption(state, tenant)?;
+        if let Source::Kept(kept) = &self.source {
+            return match last_kept(state, tenant)?.name == kept.name {
+                true => Ok(()),
+                false => Err(tenant.wrong_state("it was restored again while this undo waited")),
+            };
+        }
+        if state.backups.get(&tenant.id).is_some_and(|c| c.kept.len() >= KEPT_MAX) {
+            let next = format!(
+                "it has {KEPT_MAX} replaced databases, which is the limit; drop them with `reeve restore discard {}`, \
+                 or restore with --as",
+                tenant.slug
+            );
+            return Err(tenant.wrong_state(&next));
+        }
+        Ok(())
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        if operation.is_running(Goal::LoadDatabase) {
+            let Some(StepResult::DatabaseLoaded(loaded)) = result else {
+                return Err(task::missing_result());
+            };
+            self.loaded = Some(loaded);
+            Ok(())
+        } else if operation.is_running(Goal::SwapDatabase) || operation.is_running(Goal::FinishCopy) {
+            self.swapped(state, at, operation)
+        } else if operation.is_running(Goal::AdoptDatabase) {
+            let Some(StepResult::DatabaseLoaded(loaded)) = result else {
+                return Err(task::missing_result());
+            };
+            state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)
+        } else if operation.is_running(Goal::ReplaceServer) {
+            let (Source::Server(server), Some(StepResult::ServerReplaced(data_time))) =
+                (&mut self.source, result)
+            else {
+                return Err(task::missing_result());
+            };
+            server.replaced(state, data_time.min(at));
+            Ok(())
+        } else if operation.is_running(Goal::Activate) {
+            self.activated(state, at, &operation.tenant)
+        } else if let Source::Archive { take, .. } = &mut self.source {
+            take.step_done(state, at, operation, result)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        state.masks.keys.remove(&operation.id);
+        if let Source::Archive { take, .. } = &self.source {
+            take.ended(state, at, operation);
+        }
+        let listed_under = match &self.purpose {
+            Purpose::NewTenant(Some(tenant)) | Purpose::Undelete(tenant) => tenant,
+            _ => &operation.tenant,
+        };
+        if let Some((backup, status)) =
+            self.backups().first().zip(super::Status::after_failure(state, operation))
+        {
+            super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
+        }
+        // A masked load is not compared with its backup, and may fail by its rules: it says nothing about the backup.
+        if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
+            // After an undelete, the backups have passed to the new tenant.
+            let is_undeleted =
+                matches!((&self.purpose, operation.status), (Purpose::Undelete(_), Status::Done));
+            let tenant = if is_undeleted { &operation.tenant } else { listed_under };
+            verify::record_restore(state, at, operation, tenant);
+        }
+        if let (Purpose::Recover { from, status }, Status::Undone) = (&self.purpose, operation.status) {
+            // The tenant is there: this operation holds it.
+            let _ = state.set_placement(&operation.tenant, at, from);
+            let _ = state.set_status(&operation.tenant, at, *status);
+        }
+    }
+
+    fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
+        let step = operation.steps.get(operation.cursor)?;
+        if step.goal == Goal::ReplaceServer {
+            return Some(("being recovered", "its new group's server is being replaced; wait for that"));
+        }
+        let why = "its database is being swapped; wait for that, then run `reeve restore undo`";
+        (self.purpose == Purpose::Replace && step.goal == Goal::SwapDatabase)
+            .then_some(("being restored", why))
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        match &self.source {
+            Source::Backup { backup, .. } => std::slice::from_ref(backup),
+            Source::Archive { take, .. } => take.backups(),
+            Source::Upload { .. } | Source::Kept(_) | Source::Server(_) => &[],
+        }
+    }
+}

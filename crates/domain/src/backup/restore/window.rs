@@ -1,0 +1,251 @@
+//! The times to which a tenant can be restored, and the WAL archive that holds each.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::deleted;
+use crate::backup::wal_archive::{self, Archive, ArchiveRef, REFRESH_MS, Range, deleted_tenants};
+use crate::group::external::features::{self, Feature};
+use crate::ids::{Stamp, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Former groups that are remembered of one tenant.
+const DEPARTURES_MAX: usize = 8;
+/// Ranges that a refusal names.
+const NAMED_MAX: usize = 4;
+
+/// A tenant has left a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Departure {
+    pub group: Name,
+    pub at: Stamp,
+}
+
+/// The time that a database which has since been dropped spent on one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Stay {
+    /// The id that its tenant had, which is its name in the WAL archive.
+    pub database: TenantId,
+    pub group: Name,
+    pub arrived: Stamp,
+    pub left: Stamp,
+}
+
+/// Part of a tenant's window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part<'a> {
+    pub range: Range,
+    /// It ends now, and grows.
+    pub is_open: bool,
+    /// False for the times after the last report of an archive that may have grown since.
+    pub is_confirmed: bool,
+    /// The end of the archive is in it, wherever that is by now.
+    pub holds_end: bool,
+    pub archive: &'a ArchiveRef,
+    /// The id that the tenant had then.
+    pub database: &'a TenantId,
+}
+
+/// What can be restored of a tenant's present database, oldest first. It reaches into the archives of the groups that it
+/// was on before.
+pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>> {
+    stays(state, tenant)
+        .flat_map(|(group, arrived, left)| parts(state, &tenant.id, group, arrived, left, now))
+        .collect()
+}
+
+/// What can be restored of a tenant that may have been deleted, or deleted and undeleted, oldest first.
+pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<Part<'a>> {
+    let former = deleted_tenants::stays(state, id).iter();
+    let mut all: Vec<Part> = former.flat_map(|stay| stay.parts(state, now)).collect();
+    all.extend(state.tenants.get(id).into_iter().flat_map(|tenant| of(state, tenant, now)));
+    all
+}
+
+/// Each group that a tenant has been on, with when it arrived and when it left.
+pub(crate) fn stays<'a>(
+    state: &'a State,
+    tenant: &'a Tenant,
+) -> impl Iterator<Item = (&'a Name, Stamp, Option<Stamp>)> {
+    let departures = departures(state, &tenant.id);
+    let groups = departures.iter().map(|left| (&left.group, Some(left.at)));
+    let arrivals = [tenant.created].into_iter().chain(departures.iter().map(|left| left.at));
+    groups
+        .chain([(&tenant.placement.group, None)])
+        .zip(arrivals)
+        .map(|((group, left), arrived)| (group, arrived, left))
+}
+
+impl Stay {
+    /// What its group's archives still hold of it.
+    pub(crate) fn parts<'a>(&'a self, state: &'a State, now: Stamp) -> Vec<Part<'a>> {
+        parts(state, &self.database, &self.group, self.arrived, Some(self.left), now)
+    }
+}
+
+fn parts<'a>(
+    state: &'a State,
+    database: &'a TenantId,
+    group: &Name,
+    arrived: Stamp,
+    left: Option<Stamp>,
+    now: Stamp,
+) -> Vec<Part<'a>> {
+    let mut parts = Vec::new();
+    for archive in wal_archive::of(state, group) {
+        for (index, range) in archive.ranges().iter().enumerate() {
+            let is_last = index + 1 == archive.ranges().len();
+            let grows = is_last && archive.is_up_to_date(state, now);
+            let until = if grows { now } else { range.until };
+            let may_reach = archive.may_reach(state, now).filter(|_| is_last);
+            let is_present = left.is_none() && may_reach.is_none_or(|end| end == now);
+            let part = |from: Stamp, until: Stamp, is_confirmed: bool| {
+                let range =
+                    Range { from: from.max(arrived), until: left.map_or(until, |left| left.min(until)) };
+                (range.from <= range.until).then_some(Part {
+                    range,
+                    is_open: grows && left.is_none(),
+                    is_confirmed,
+                    holds_end: is_last && is_present && archive.has_open_end(),
+                    archive: &archive.at,
+                    database,
+                })
+            };
+            parts.extend(part(range.from, until, true));
+            parts.extend(may_reach.and_then(|end| part(until.plus_millis(1), end, false)));
+        }
+    }
+    parts
+}
+
+/// Why a tenant's window does not reach the present. `None` if it does.
+pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> {
+    let group = state.groups.get(&tenant.placement.group)?;
+    if let Some(why) = features::obstacle(state, &group.name, Feature::PointInTimeRestore) {
+        return Some(why);
+    }
+    let newest = wal_archive::of(state, &group.name).last();
+    let why = match newest {
+        Some(archive) if archive.is_up_to_date(state, now) => return None,
+        _ if wal_archive::wanted(state, group, 0).is_none() => {
+            format!("region {} has no backup store with --pitr-days above 0", group.region)
+        }
+        _ if group.fenced => format!("group {} is fenced", group.name),
+        Some(Archive { error: Some(error), .. }) => {
+            format!("group {} cannot archive WAL: {error}", group.name)
+        }
+        Some(archive) if archive.was_growing() => {
+            format!("the primary of group {} has not reported lately", group.name)
+        }
+        _ => format!("group {} has not finished a base backup yet", group.name),
+    };
+    Some(why)
+}
+
+/// The same of a tenant that may have been deleted.
+pub fn why_closed_of(state: &State, id: &TenantId, now: Stamp) -> Option<String> {
+    match state.tenants.get(id) {
+        Some(tenant) => why_closed(state, tenant, now),
+        None => Some("it was deleted".to_owned()),
+    }
+}
+
+/// The part of a tenant's window that holds a time, in microseconds since the Unix epoch. A refusal names the window.
+pub(crate) fn part_at<'a>(
+    state: &'a State,
+    tenant: &TenantId,
+    micros: i64,
+    now: Stamp,
+) -> Result<Part<'a>, Refusal> {
+    let slug = deleted::slug_of(state, tenant)?;
+    if deleted::get(state, tenant).is_some() && deleted_tenants::stays(state, tenant).is_empty() {
+        // It had no WAL archive, or was deleted before cluster version 10.
+        let why = "a deleted tenant can be restored only from a backup";
+        return Err(Refusal::field("source.time", why));
+    }
+    let time = Stamp(micros.unsigned_abs() / 1_000);
+    let mut parts = including_former(state, tenant, now);
+    let holding = parts.iter().filter(|p| (p.range.from..=p.range.until).contains(&time));
+    // Of several, this is the last one.
+    if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
+        return Ok(*part);
+    }
+    parts.retain(|part| part.is_confirmed);
+    if parts.is_empty() {
+        check_archived(state, tenant)?;
+    }
+    let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
+    let named: Vec<_> =
+        named.map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339())).collect();
+    let mut why = match (named.is_empty(), time > now) {
+        (true, _) => format!("tenant {slug} cannot be restored to any time yet"),
+        (false, is_future) => format!(
+            "{} is {}; tenant {slug} can be restored to any time {}",
+            time.rfc3339(),
+            if is_future { "in the future" } else { "outside the window" },
+            named.join(", and ")
+        ),
+    };
+    if let Some(closed) = why_closed_of(state, tenant, now) {
+        why = format!("{why}; {closed}");
+    }
+    why = format!("{why}. `reeve backup ls {slug}` lists its backups");
+    Err(Refusal::field("source.time", why))
+}
+
+/// The last part of a tenant's window.
+pub(crate) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Result<Part<'a>, Refusal> {
+    // The archive of a group that it has left would pass for its latest data.
+    check_archived(state, tenant)?;
+    match including_former(state, tenant, now).pop() {
+        Some(part) => Ok(part),
+        // Its refusal says why there is none.
+        None => part_at(state, tenant, now.0 as i64 * 1_000, now),
+    }
+}
+
+/// Refuses a tenant whose present group can have no WAL archive.
+fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    state.tenants.get(tenant).map_or(Ok(()), |tenant| {
+        features::require(state, &tenant.placement.group, Feature::PointInTimeRestore, "source.time")
+    })
+}
+
+/// The archive from which to recover a tenant of a lost group, unless its last backup is newer.
+pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
+    let archive = wal_archive::of(state, group).iter().rfind(|a| !a.ranges().is_empty())?;
+    let reported_end = archive.ranges().last()?.until;
+    let arrived = departures(state, &tenant.id).last().map_or(tenant.created, |left| left.at);
+    let backed_up = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
+    let needed = backed_up.map_or(arrived, |backup| backup.data_time.max(arrived));
+    // Growth is reported only now and then.
+    let end = reported_end.plus_millis(if archive.was_growing() { REFRESH_MS } else { 0 });
+    (end >= needed).then(|| archive.at.clone())
+}
+
+/// When a tenant came to its group, if it was on another one before.
+pub(crate) fn arrival(state: &State, tenant: &TenantId) -> Option<Stamp> {
+    departures(state, tenant).last().map(|left| left.at)
+}
+
+/// Whether a tenant was on a group before.
+pub(crate) fn has_left(state: &State, tenant: &TenantId, group: &Name) -> bool {
+    departures(state, tenant).iter().any(|left| left.group == *group)
+}
+
+/// Records that a tenant's database is no longer that on this group.
+pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
+    crate::backup::edit(state, tenant, |catalog| {
+        let group = group.clone();
+        catalog.departures.push(Departure { group, at });
+        catalog.departures.drain(..catalog.departures.len().saturating_sub(DEPARTURES_MAX));
+    });
+}
+
+fn departures<'a>(state: &'a State, tenant: &TenantId) -> &'a [Departure] {
+    state.backups.get(tenant).map_or(&[], |catalog| &catalog.departures)
+}

@@ -1,0 +1,193 @@
+//! The operation that deletes expired backups, or drops replaced databases whose time is over.
+//!
+//! What it deletes is marked first, in the same change that starts it, so that no restore can choose it afterwards.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::{BackupRef, KeptDatabase, Status, deleted, policy, retention, store, take};
+use crate::group::integrity::guard;
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// Backups that one operation deletes.
+const AT_ONCE_MAX: usize = 100;
+
+/// Starts deleting what has expired of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// Whose primary does it. If the tenant has replaced databases to drop there, this operation drops only those.
+    pub group: Name,
+}
+
+/// Drops a tenant's replaced databases before their time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Discard {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// The slug, typed again.
+    pub confirm: String,
+}
+
+/// What is being deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Expire {
+    pub backups: Vec<BackupRef>,
+    pub databases: Vec<String>,
+}
+
+/// The backups that open operations read or write.
+pub(crate) fn in_use(state: &State) -> BTreeSet<&BackupId> {
+    let users = state.open_operations().filter(|o| o.kind != Kind::Expire);
+    users.flat_map(Operation::backups).map(|backup| &backup.id).collect()
+}
+
+/// A tenant's backups that may be deleted now.
+pub(crate) fn expired_backups<'a>(
+    state: &'a State,
+    tenant: &TenantId,
+    in_use: &BTreeSet<&BackupId>,
+    now: Stamp,
+) -> Vec<&'a BackupRef> {
+    let catalog = state.backups.get(tenant).filter(|_| !policy::is_held(state, tenant));
+    let Some(catalog) = catalog else {
+        return Vec::new();
+    };
+    let reviewed = retention::review(state, tenant, now);
+    let spared = store::copy::last_in_copy(&reviewed);
+    let expired = reviewed
+        .into_iter()
+        .filter(|(backup, reason)| reason.is_none() && Some(*backup) != spared)
+        .map(|(backup, _)| &backup.at);
+    // While backups fail, the store is unlikely to accept a deletion.
+    let can_clean = catalog.backup_failure.is_none() || catalog.deleted.is_some();
+    let incomplete = catalog.incomplete.iter().filter(|_| can_clean);
+    expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()
+}
+
+/// A tenant's replaced databases that may be dropped now. One of them may be what an open restore brings back.
+pub(crate) fn expired_databases<'a>(
+    state: &'a State,
+    tenant: &TenantId,
+    now: Stamp,
+) -> Vec<&'a KeptDatabase> {
+    let kept = state.backups.get(tenant).into_iter().flat_map(|c| &c.kept);
+    let expired: Vec<_> = kept.filter(|kept| kept.until <= now).collect();
+    let is_restoring = |o: &Operation| {
+        o.tenant == *tenant
+            && (o.kind == Kind::Restore || matches!(o.task.as_deref(), Some(Task::MoveBack(_))))
+    };
+    if expired.is_empty() || policy::is_held(state, tenant) || state.open_operations().any(is_restoring) {
+        return Vec::new();
+    }
+    expired
+}
+
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    open(state, at, actor, order, true)
+}
+
+pub(crate) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?.clone();
+    tenant.check_confirmed(&order.confirm)?;
+    tenant.check_not_held()?;
+    operation::is_free(state, &tenant, Default::default())?;
+    let has_backup = state
+        .backups
+        .get(&tenant.id)
+        .is_some_and(|catalog| catalog.backups.iter().any(crate::backup::Backup::protects));
+    if guard::is_damaged(state, &tenant.id) && !has_backup {
+        return Err(tenant.wrong_state(
+            "its database is damaged, and a replaced one may be its only healthy copy; follow the runbook DataDamaged first",
+        ));
+    }
+    crate::backup::edit(state, &tenant.id, |catalog| {
+        catalog.kept.iter_mut().for_each(|kept| kept.until = at);
+    });
+    let Some(group) = expired_databases(state, &tenant.id, at).last().map(|k| k.group.clone()) else {
+        return Err(tenant.wrong_state("it has no replaced database to discard"));
+    };
+    let order = Start { tenant: order.tenant, operation: order.operation, group };
+    open(state, at, actor, order, false)
+}
+
+fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool) -> Result<Change, Refusal> {
+    let here = expired_databases(state, &order.tenant, at).into_iter();
+    let is_spared = scheduled && guard::is_damaged(state, &order.tenant);
+    let here = here.filter(|kept| kept.group == order.group && !is_spared);
+    let databases: Vec<String> = here.map(|kept| kept.name.clone()).collect();
+    let backups = match databases.is_empty() {
+        true => expired_backups(state, &order.tenant, &in_use(state), at),
+        false => Vec::new(),
+    };
+    let backups: Vec<BackupRef> = backups.into_iter().cloned().collect();
+    if backups.is_empty() && databases.is_empty() {
+        return Ok(Change::none());
+    }
+    Expire { backups, databases }.start(state, at, actor, order, scheduled)
+}
+
+impl Expire {
+    /// Marks what is to be deleted, and opens the operation. It deletes either backups or databases.
+    pub(crate) fn start(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+        order: Start,
+        scheduled: bool,
+    ) -> Result<Change, Refusal> {
+        crate::backup::edit(state, &order.tenant, |catalog| {
+            for backup in catalog.backups.iter_mut().filter(|b| self.backups.contains(&b.at)) {
+                backup.status = Status::Expiring;
+            }
+            for kept in catalog.kept.iter_mut().filter(|k| self.databases.contains(&k.name)) {
+                kept.dropping = true;
+            }
+        });
+        let goal = match self.databases.is_empty() {
+            true => Goal::DeleteBackups,
+            false => Goal::DropSideDatabase,
+        };
+        let new = NewTask {
+            id: order.operation,
+            kind: Kind::Expire,
+            tenant: order.tenant,
+            task: Task::Expire(self),
+            steps: vec![(goal, Executor::PrimaryOf(order.group))],
+            turn: take::scheduling(scheduled),
+        };
+        task::start(state, at, actor, new)
+    }
+}
+
+impl Workflow for Expire {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        deleted::slug_of(state, tenant).map(drop)
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        crate::backup::edit(state, &operation.tenant, |catalog| {
+            catalog.expiry_failure = catalog.failure_of(operation, at);
+            if operation.status == operation::Status::Done {
+                catalog.backups.retain(|backup| !self.backups.contains(&backup.at));
+                catalog.incomplete.retain(|backup| !self.backups.contains(backup));
+                catalog.kept.retain(|kept| !self.databases.contains(&kept.name));
+            }
+        });
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        &self.backups
+    }
+}

@@ -1,0 +1,84 @@
+//! Deletes one backup before it expires.
+
+use serde::{Deserialize, Serialize};
+
+use super::expire::{self, Expire};
+use crate::backup::{Backup, deleted, policy, store};
+use crate::group::Group;
+use crate::group::integrity::guard;
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::machine::operation::{self, Goal};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// Starts deleting a backup of a tenant, which may have been deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub backup: BackupId,
+    /// The slug, typed again.
+    pub confirm: String,
+    /// Also if it is the tenant's only usable backup.
+    pub force: bool,
+}
+
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let backup = check(state, &order)?;
+    let start = expire::Start {
+        group: group(state, &order.tenant, backup)?,
+        tenant: order.tenant,
+        operation: order.operation,
+    };
+    let expire = Expire { backups: vec![backup.at.clone()], databases: Vec::new() };
+    expire.start(state, at, actor, start, false)
+}
+
+/// One whose deletion has failed can be named again.
+fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
+    let (slug, id) = (deleted::slug_of(state, &order.tenant)?, &order.backup);
+    if order.confirm != slug.as_str() {
+        return Err(Refusal::ConfirmationMissing(slug.to_string()));
+    }
+    let all = state.backups.get(&order.tenant).map_or(&[][..], |c| &c.backups);
+    let backup = all.iter().find(|backup| backup.at.id == *id);
+    let backup =
+        backup.ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no backup {id}")))?;
+    let user = state.open_operations().find(|o| o.backups().contains(&backup.at));
+    let is_only = backup.protects() && all.iter().filter(|backup| backup.protects()).count() == 1;
+    let next = if policy::is_held(state, &order.tenant) {
+        "it is under a legal hold; lift that first".to_owned()
+    } else if let Some(user) = user {
+        format!("operation {} is using backup {id}; wait for that, or cancel it", user.id)
+    } else if is_only && !order.force {
+        format!("{id} is its only usable backup; --force removes it anyway")
+    } else if backup.protects() && guard::is_damaged(state, &order.tenant) && !order.force {
+        format!("its database is damaged, and {id} may be its last healthy copy; --force removes it anyway")
+    } else {
+        return Ok(backup);
+    };
+    let status = state.tenants.get(&order.tenant).map(|tenant| tenant.status.as_str());
+    Err(Refusal::WrongState { tenant: slug.to_string(), state: status.unwrap_or("deleted").to_owned(), next })
+}
+
+/// The group whose primary deletes the objects: one in the store's region, or else the tenant's own.
+fn group(state: &State, tenant: &TenantId, backup: &Backup) -> Result<Name, Refusal> {
+    let region = &store::get(state, &backup.at.store)?.region;
+    let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
+    let own = own.or(deleted::get(state, tenant).map(|deleted| &deleted.group));
+    let is_able = |group: &&Group| {
+        let supports = |primary| operation::supports(primary, Goal::DeleteBackups);
+        !group.fenced && group.primary_member().is_some_and(supports)
+    };
+    let able = state.groups.values().filter(is_able);
+    let ranked = able.map(|group| ((group.region == *region, Some(&group.name) == own), &group.name));
+    let near = ranked.filter(|(rank, _)| *rank != (false, false));
+    let best = near.max_by_key(|(rank, name)| (!state.is_silent(&state.groups[*name].primary), *rank, *name));
+    best.map(|(_, name)| name.clone()).ok_or_else(|| {
+        let why =
+            format!("no group in region {region} can delete it: all are fenced, or their agents are too old");
+        Refusal::field("backup", why)
+    })
+}

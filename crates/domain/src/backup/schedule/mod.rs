@@ -1,0 +1,258 @@
+//! Plans scheduled backups, drills and expiry, and says which tenants' backups are overdue.
+
+mod early;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::retention::expire;
+use super::{BACKUPS_MAX, Catalog, Command, policy, store, take, verify};
+use crate::group::Group;
+use crate::group::external::features::{self, Feature};
+use crate::group::liveness::AgentLiveness;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::{self, Goal, Kind, Lock};
+use crate::machine::state::State;
+use crate::relocation::online::neighbours;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// The pause after a failed backup, and after a person has cancelled a scheduled operation.
+const RETRY_MS: u64 = 15 * 60_000;
+/// The pause after a failed expiry. A bucket with Object Lock may refuse for weeks.
+const EXPIRY_RETRY_MS: u64 = 6 * 3_600_000;
+/// Backups at once on one group. One drill or expiry may run besides.
+const BACKUPS_PER_GROUP: usize = 2;
+/// Operations that one round starts.
+const ROUND_MAX: usize = 64;
+
+/// An operation that is due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due {
+    pub kind: Kind,
+    pub tenant: TenantId,
+    pub group: Name,
+}
+
+impl Due {
+    /// The command that starts it.
+    pub fn command(self, operation: OperationId) -> Command {
+        let Due { kind, tenant, group } = self;
+        match kind {
+            Kind::Backup => Command::Create(take::Create { tenant, operation, scheduled: true }),
+            Kind::Drill => Command::Verify(verify::Start {
+                tenant,
+                operation,
+                backup: None,
+                drill: true,
+                scheduled: true,
+            }),
+            _ => Command::Expire(expire::Start { tenant, operation, group }),
+        }
+    }
+}
+
+/// When a tenant's next backup is due, which may be in the past.
+pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
+    let regular = next_regular_backup(state, tenant)?;
+    Some(early::first_backup(state, tenant).map_or(regular, |first| first.min(regular)))
+}
+
+/// Each tenant has its own time within the interval, taken from its id. A time that comes within a 24th of the interval
+/// after its last backup, or after it was created, is skipped. After a restore one is due at once, because the last
+/// backup is then of the replaced database.
+fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
+    let (since, every_ms) = unprotected_since(state, tenant)?;
+    if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
+        return Some(replaced);
+    }
+    let earliest = since.0 + every_ms / 24;
+    let phase = phase(&tenant.id, every_ms);
+    Some(Stamp(earliest + (phase + every_ms - earliest % every_ms) % every_ms))
+}
+
+/// A tenant's own time within an interval.
+fn phase(tenant: &TenantId, interval_ms: u64) -> u64 {
+    u64::from_str_radix(tenant.digits(), 16).unwrap_or_default() % interval_ms
+}
+
+/// Whether a tenant has gone without a verified backup for one and a half intervals, and ten minutes or another
+/// interval, whichever is shorter.
+pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
+    unprotected_since(state, tenant).is_some_and(|(since, every_ms)| {
+        now.millis_since(since) > every_ms + every_ms / 2 + every_ms.min(600_000)
+    })
+}
+
+/// The time of a tenant's last backup, or from which it could have had one, and its interval. `None` if it has no schedule.
+pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
+    let every_ms = policy::of(state, &tenant.id).every_ms;
+    let has_schedule = every_ms > 0 && !crate::backup::mask::copy::expires(state, &tenant.id);
+    let store = store::for_tenant(state, tenant).filter(|_| has_schedule && tenant.has_database())?;
+    let latest = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
+    let since = latest.map_or(tenant.created.max(store.added), |backup| backup.data_time);
+    Some((since, every_ms))
+}
+
+/// When a tenant's next drill is due. The first comes early, and so does the one after a failure.
+fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
+    let latest = catalog.latest().filter(|_| every_ms > 0)?;
+    Some(match &catalog.drill {
+        None => {
+            // Tenants that got their first backups together are not drilled together.
+            let delay_ms = every_ms / 24 + phase(tenant, every_ms / 24);
+            catalog.backups.first()?.data_time.plus_millis(delay_ms)
+        }
+        Some(drill) if drill.error.is_none() => drill.at.plus_millis(every_ms),
+        Some(drill) if latest.data_time > drill.at => drill.at,
+        Some(drill) => drill.at.plus_millis(every_ms / 24),
+    })
+}
+
+/// What to start now, on groups whose primary answers and has capacity: the longest due first, and then early backups
+/// and drills.
+pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
+    if state.backup_stores.is_empty() && state.backups.is_empty() {
+        return Vec::new();
+    }
+    let usable = state.groups.values().filter(|group| {
+        let supports = |primary| operation::supports(primary, Goal::TakeBackup);
+        state.is_steady(&group.name)
+            && agents.hears(&group.primary, now)
+            && group.primary_member().is_some_and(supports)
+    });
+    let usable: BTreeMap<&Name, &Group> = usable.map(|group| (&group.name, group)).collect();
+    let mut due = backups_and_drills(state, now);
+    due.extend(expiries(state, &usable, now));
+    due.sort_by_key(|(since, _)| *since);
+
+    let groups = state.groups.keys();
+    let without_dumps = groups.filter(|group| features::lacks(state, group, Feature::Backups));
+    let mut round = Round {
+        usable,
+        without_dumps: without_dumps.collect(),
+        busy: BTreeSet::new(),
+        moving: BTreeSet::new(),
+        running: BTreeMap::new(),
+        due: Vec::new(),
+    };
+    for operation in state.open_operations().filter(|o| o.kind.locks_database()) {
+        let holder = state.holder(&operation.tenant);
+        if holder.is_some_and(neighbours::shares_database) && !neighbours::runs_beside(operation.kind) {
+            round.moving.insert(operation.tenant.clone());
+            continue;
+        }
+        round.busy.insert(operation.tenant.clone());
+        let counts = operation.kind.lock() == Lock::Shared && operation.status != operation::Status::Stuck;
+        if let Some(group) = operation.group(state).ok().filter(|_| counts) {
+            *round.count(&group.name, operation.kind) += 1;
+        }
+    }
+    for (_, due) in due {
+        round.start(due.kind, &due.tenant, &due.group);
+    }
+    early::plan(state, now, &mut round);
+    round.due
+}
+
+/// What one round of planning starts, within the limits of each group.
+pub(super) struct Round<'a> {
+    usable: BTreeMap<&'a Name, &'a Group>,
+    /// Groups on which a backup would be refused.
+    without_dumps: BTreeSet<&'a Name>,
+    /// Tenants whose database an operation uses, or waits for.
+    pub busy: BTreeSet<TenantId>,
+    /// Tenants whose online move allows backups and expiry, but no drill.
+    pub moving: BTreeSet<TenantId>,
+    /// By group, and by whether they are backups.
+    running: BTreeMap<(Name, bool), usize>,
+    pub due: Vec<Due>,
+}
+
+impl Round<'_> {
+    /// Adds an operation if its tenant is free and its group has capacity.
+    pub fn start(&mut self, kind: Kind, tenant: &TenantId, group: &Name) -> bool {
+        let limit = if kind == Kind::Backup { BACKUPS_PER_GROUP } else { 1 };
+        let starts = self.due.len() < ROUND_MAX
+            && self.usable.contains_key(group)
+            && !(kind == Kind::Backup && self.without_dumps.contains(group))
+            && (neighbours::runs_beside(kind) || !self.moving.contains(tenant))
+            && *self.count(group, kind) < limit
+            && self.busy.insert(tenant.clone());
+        if starts {
+            *self.count(group, kind) += 1;
+            let (tenant, group) = (tenant.clone(), group.clone());
+            self.due.push(Due { kind, tenant, group });
+        }
+        starts
+    }
+
+    /// Whether a group's primary answers and can run these operations.
+    pub fn is_usable(&self, group: &Name) -> bool {
+        self.usable.contains_key(group)
+    }
+
+    /// The operations on a group that share a limit with this kind.
+    pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
+        self.running.entry((group.clone(), kind == Kind::Backup)).or_default()
+    }
+}
+
+/// Each with the time since which it is due.
+fn backups_and_drills(state: &State, now: Stamp) -> Vec<(Stamp, Due)> {
+    let empty = Catalog::default();
+    let mut due = Vec::new();
+    for tenant in state.tenants.values().filter(|tenant| tenant.has_database()) {
+        let catalog = state.backups.get(&tenant.id).map_or(&empty, AsRef::as_ref);
+        let policy = policy::of(state, &tenant.id);
+        let backup =
+            next_regular_backup(state, tenant).filter(|_| may_back_up(catalog, policy.every_ms, now));
+        let drill = next_drill(&tenant.id, catalog, policy.drill_every_ms);
+        for (kind, since) in [(Kind::Backup, backup), (Kind::Drill, drill)] {
+            if let Some(since) = since.filter(|since| *since <= now && !was_cancelled(catalog, now)) {
+                let (tenant, group) = (tenant.id.clone(), tenant.placement.group.clone());
+                due.push((since, Due { kind, tenant, group }));
+            }
+        }
+    }
+    due
+}
+
+fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<(Stamp, Due)> {
+    let in_use = expire::in_use(state);
+    let expiry = |(tenant, catalog): (&TenantId, &std::sync::Arc<Catalog>)| {
+        let failure = catalog.expiry_failure.as_ref();
+        if was_cancelled(catalog, now) || failure.is_some_and(|f| now.millis_since(f.at) < EXPIRY_RETRY_MS) {
+            return None;
+        }
+        let mut databases = expire::expired_databases(state, tenant, now);
+        // One of them may be the tenant's last healthy copy.
+        if crate::group::integrity::guard::is_damaged(state, tenant) {
+            databases.clear();
+        }
+        let with_database = databases.iter().map(|kept| &kept.group).find(|g| usable.contains_key(g));
+        let group = with_database.or_else(|| {
+            let backups = expire::expired_backups(state, tenant, &in_use, now);
+            let region = &state.backup_stores.get(&backups.first()?.store)?.region;
+            let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
+            let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
+            // Its own group has written to the store; another one in the store's region should reach it too.
+            let own = own.and_then(|own| usable.get(own));
+            own.or_else(|| usable.values().find(|g| g.region == *region)).map(|group| &group.name)
+        })?;
+        let due = Due { kind: Kind::Expire, tenant: tenant.clone(), group: group.clone() };
+        // It is quick and frees space, so it does not wait behind drills that are due.
+        Some((Stamp(0), due))
+    };
+    state.backups.iter().filter_map(expiry).collect()
+}
+
+/// Whether a tenant can have another backup, and the pause after a failed one is over.
+pub(super) fn may_back_up(catalog: &Catalog, every_ms: u64, now: Stamp) -> bool {
+    let failure = catalog.backup_failure.as_ref();
+    catalog.backups.len() < BACKUPS_MAX
+        && failure.is_none_or(|failure| now.millis_since(failure.at) >= RETRY_MS.min(every_ms))
+}
+
+pub(super) fn was_cancelled(catalog: &Catalog, now: Stamp) -> bool {
+    catalog.cancelled.is_some_and(|at| now.millis_since(at) < RETRY_MS)
+}

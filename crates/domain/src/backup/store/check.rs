@@ -1,0 +1,164 @@
+//! The test of a store's settings by each member of its region, before they are used.
+//!
+//! A check changes no store. Each member leaves a marker in the store and then lists the markers, so of two members
+//! that share a store, at least one sees the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::{RESOURCE_PREFIX, Store, store};
+use crate::group::Member;
+use crate::group::liveness::AgentLiveness;
+use crate::ids::Stamp;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// What an agent lists among its steps if it can check and copy stores.
+pub const CAPABILITY: &str = "sync_stores";
+/// How long members have to answer. An agent gives up on a store sooner, and reports that as a failure.
+pub const TIMEOUT_MS: u64 = 90_000;
+/// A new leader has received every running agent's heartbeat by then.
+const HEARTBEAT_GRACE_MS: u64 = 10_000;
+
+/// A check, running or ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Check {
+    pub id: String,
+    /// As it would be once added.
+    pub store: Store,
+    pub copy_of: Option<Name>,
+    pub started: Stamp,
+    pub results: BTreeMap<Name, Outcome>,
+}
+
+/// What one member found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Outcome {
+    pub error: Option<String>,
+    /// What it could not test, and why.
+    pub skipped: Option<String>,
+    /// The members whose markers it saw.
+    pub seen: BTreeSet<Name>,
+}
+
+/// A member's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub agent: Name,
+    pub check: String,
+    pub outcome: Outcome,
+}
+
+/// Whether the store works for one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Pending,
+    Passed,
+    Failed(String),
+    NotChecked(String),
+}
+
+/// The checks for which a member should test a store, and keep its marker there.
+pub fn open_to<'a>(state: &'a State, agent: &'a Name, now: Stamp) -> impl Iterator<Item = &'a Check> {
+    state.store_checks.values().filter(move |check| {
+        let asked = || members(state, &check.store.region).filter(|member| is_capable(member));
+        !check.has_expired(now)
+            && asked().any(|member| member.name == *agent)
+            && asked().any(|member| !check.results.contains_key(&member.name))
+    })
+}
+
+impl Check {
+    /// One for each member of the store's region.
+    pub fn verdicts<'a>(
+        &self,
+        state: &'a State,
+        liveness: &AgentLiveness,
+        now: Stamp,
+    ) -> Vec<(&'a Name, Verdict)> {
+        let verdict = |member: &Member| match self.results.get(&member.name) {
+            Some(outcome) => self.verdict_of(&member.name, outcome),
+            None if !is_capable(member) => {
+                Verdict::NotChecked("its agent is too old, or has never connected".to_owned())
+            }
+            None if now.millis_since(self.started) >= HEARTBEAT_GRACE_MS
+                && !liveness.hears(&member.name, now) =>
+            {
+                Verdict::NotChecked("its agent sends no heartbeats".to_owned())
+            }
+            None if self.has_expired(now) => {
+                Verdict::NotChecked(format!("its agent did not answer in {} s", TIMEOUT_MS / 1_000))
+            }
+            None => Verdict::Pending,
+        };
+        members(state, &self.store.region).map(|member| (&member.name, verdict(member))).collect()
+    }
+
+    fn verdict_of(&self, member: &Name, outcome: &Outcome) -> Verdict {
+        if let Some(error) = &outcome.error {
+            return Verdict::Failed(error.clone());
+        }
+        let elsewhere = self.results.iter().find(|(other, theirs)| {
+            let have_met = outcome.seen.contains(*other) || theirs.seen.contains(member);
+            *other != member && theirs.error.is_none() && !have_met
+        });
+        match (elsewhere, &outcome.skipped) {
+            (Some((other, _)), _) => Verdict::Failed(format!(
+                "it does not see what {other} wrote there; every host must reach the same folder or bucket"
+            )),
+            (None, Some(skipped)) => Verdict::NotChecked(skipped.clone()),
+            (None, None) => Verdict::Passed,
+        }
+    }
+
+    fn has_expired(&self, now: Stamp) -> bool {
+        now.millis_since(self.started) >= TIMEOUT_MS
+    }
+}
+
+/// Replaces an earlier check of the same store.
+pub(crate) fn start(state: &mut State, at: Stamp, order: store::Add) -> Result<Change, Refusal> {
+    let (store, copy_of) = store::validate(state, at, order)?;
+    let checks = state.store_checks.clone().into_iter();
+    state.store_checks = checks.filter(|(_, check)| !check.has_expired(at)).collect();
+    let name = store.name.clone();
+    let check = Check {
+        // The time tells apart two clusters that share a store.
+        id: format!("{}-{}", at.0, state.revision.next().0),
+        store,
+        copy_of,
+        started: at,
+        results: BTreeMap::new(),
+    };
+    state.store_checks.insert(name.clone(), check);
+    Ok(changed(&name))
+}
+
+pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
+    let is_awaited = |check: &&Check| check.id == report.check && !check.results.contains_key(&report.agent);
+    let Some(mut check) = open_to(state, &report.agent, at).find(is_awaited).cloned() else {
+        return Ok(Change::none());
+    };
+    let name = check.store.name.clone();
+    check.results.insert(report.agent, report.outcome);
+    state.store_checks.insert(name.clone(), check);
+    Ok(changed(&name))
+}
+
+fn members<'a>(state: &'a State, region: &Name) -> impl Iterator<Item = &'a Member> {
+    let groups = state.groups.values().filter(move |group| group.region == *region);
+    groups.flat_map(|group| &group.members)
+}
+
+pub(crate) fn is_capable(member: &Member) -> bool {
+    member.facts.steps.contains(CAPABILITY)
+}
+
+fn changed(store: &Name) -> Change {
+    Change::of(format!("{RESOURCE_PREFIX}store/{store}/check"))
+}

@@ -1,0 +1,226 @@
+//! Backup stores: folders or buckets, each in one region.
+
+pub mod check;
+pub mod copy;
+
+use serde::{Deserialize, Serialize};
+
+use super::{RESOURCE_PREFIX, policy, wal_archive};
+use crate::audit::store::regional;
+use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::operation::Operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Stores in one cluster.
+pub const STORES_MAX: usize = 256;
+/// The longest window for point-in-time recovery.
+pub const PITR_DAYS_MAX: u32 = 366;
+const PITR_DAYS_DEFAULT: u32 = 7;
+
+/// Where a region's backups go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Store {
+    pub name: Name,
+    pub region: Name,
+    /// `file:///a/folder` or `s3://bucket/prefix`.
+    pub url: String,
+    pub s3: Option<S3>,
+    /// 0: WAL is not archived here.
+    pub pitr_days: u32,
+    pub added: Stamp,
+    /// Of the command that first added it; the highest in a region receives its new backups.
+    pub revision: Revision,
+    /// Tenants' keys stay in it after their backups. Adding it again resets this, for a folder that was emptied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_held_backups: bool,
+}
+
+/// How to reach a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct S3 {
+    pub endpoint: String,
+    pub region: String,
+    pub virtual_hosted: bool,
+    pub ca_pem: String,
+    pub allow_plain_http: bool,
+    pub skip_checksum: bool,
+    /// `None`: agents use their instance's role.
+    pub keys: Option<Sealed>,
+}
+
+/// Adds a store, or replaces the settings of one with the same name, region and URL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Add {
+    pub name: Name,
+    pub region: Name,
+    pub url: String,
+    pub s3: Option<S3>,
+    /// `None`: 7 for a new store, and unchanged for an existing one.
+    pub pitr_days: Option<u32>,
+    /// It gets a copy of this store, and no new backups. `None` leaves an existing store's role as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<Name>,
+}
+
+/// Removes a store from the registry. Nothing in it is deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Remove {
+    pub name: Name,
+    /// Also if it holds backups, which leave the catalog unless its copy has them.
+    pub force: bool,
+}
+
+/// The store that receives a region's new backups.
+pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
+    let here = state.backup_stores.values().filter(|s| s.region == *region);
+    here.filter(|store| !state.store_copies.contains_key(&store.name)).max_by_key(|store| store.revision)
+}
+
+/// The store whose point-in-time window an order shortens, by changing that store or by taking its place.
+pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
+    let (store, days) = match state.backup_stores.get(&order.name) {
+        Some(known) => (known, order.pitr_days?),
+        None if order.copy_of.is_some() => return None,
+        None => (current(state, &order.region)?, order.pitr_days.unwrap_or(PITR_DAYS_DEFAULT)),
+    };
+    (days < store.pitr_days).then_some(store)
+}
+
+/// The store for a tenant's next backup: that of the region it is in, or else of another region that it allows.
+pub fn for_tenant<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Store> {
+    let group = state.groups.get(&tenant.placement.group);
+    let own = group.map(|g| &g.region).filter(|r| tenant.regions.contains(r));
+    own.into_iter().chain(&tenant.regions).find_map(|region| current(state, region))
+}
+
+/// The same, or a refusal that says how to add one.
+pub(crate) fn require<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a Store, Refusal> {
+    for_tenant(state, tenant).ok_or_else(|| {
+        let home = tenant.regions.first().map_or("REGION", Name::as_str);
+        Refusal::StoreNotFound(format!(
+            "no region of tenant {} has a backup store; add one with `reeve backup store add URL --region {home}`",
+            tenant.slug
+        ))
+    })
+}
+
+/// A store by its name.
+pub fn get<'a>(state: &'a State, name: &Name) -> Result<&'a Store, Refusal> {
+    state.backup_stores.get(name).ok_or_else(|| {
+        Refusal::StoreNotFound(format!("no backup store {name}; `reeve backup store ls` lists them"))
+    })
+}
+
+pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Refusal> {
+    let (store, original) = validate(state, at, order)?;
+    let change = changed(&store.name);
+    state.store_checks.remove(&store.name);
+    copy::added(state, &store, original);
+    state.backup_stores.insert(store.name.clone(), store);
+    Ok(change)
+}
+
+/// The store as it would be added, and the one of which it would be a copy.
+pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, Option<Name>), Refusal> {
+    if !state.regions.contains_key(&order.region) {
+        return Err(Refusal::RegionUnknown(order.region));
+    }
+    let known = state.backup_stores.get(&order.name);
+    if let Some(known) = known.filter(|known| (&known.region, &known.url) != (&order.region, &order.url)) {
+        let what = format!("backup store {} ({} in {})", known.name, known.url, known.region);
+        return Err(Refusal::AlreadyExists(what));
+    }
+    if known.is_none() && state.backup_stores.len() >= STORES_MAX {
+        let why = format!("there are {STORES_MAX} stores already, which is the limit; remove one first");
+        return Err(Refusal::field("name", why));
+    }
+    let original = copy::validate(state, &order)?;
+    let inherited = original.or(known).map(|store| store.pitr_days);
+    let pitr_days = order.pitr_days.or(inherited).unwrap_or(PITR_DAYS_DEFAULT);
+    if pitr_days > PITR_DAYS_MAX {
+        let why = format!("is {pitr_days}; at most {PITR_DAYS_MAX} are allowed");
+        return Err(Refusal::field("pitr_days", why));
+    }
+    let (added, revision) = known.map_or((at, state.revision.next()), |k| (k.added, k.revision));
+    let store = Store {
+        name: order.name,
+        region: order.region,
+        url: order.url,
+        s3: order.s3,
+        pitr_days,
+        added,
+        revision,
+        has_held_backups: false,
+    };
+    Ok((store, original.map(|store| store.name.clone())))
+}
+
+pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusal> {
+    let store = get(state, &order.name)?.clone();
+    let name = &store.name;
+    let uses_it = |operation: &&Operation| operation.backups().iter().any(|b| b.store == *name);
+    if let Some(operation) = state.open_operations().find(uses_it) {
+        let why = format!("operation {} is using it; wait for that, or cancel it", operation.id);
+        return Err(Refusal::field("store", why));
+    }
+    if let Some(copy) = copy::copy_of(state, name).filter(|_| !order.force) {
+        let why = format!(
+            "store {} is its copy; use --force to let that take its place, with what has been copied so far",
+            copy.name
+        );
+        return Err(Refusal::field("store", why));
+    }
+    let audited = regional::present(state).find(|(_, used)| used.url == store.url);
+    if let Some((region, _)) = audited.filter(|_| !order.force) {
+        let why = format!(
+            "it is the audit store of region {region}; choose another with `reeve audit set --regional-store`, or use \
+             --force to let that region's records wait"
+        );
+        return Err(Refusal::field("store", why));
+    }
+    let stored = state.backups.iter().filter(|(_, catalog)| {
+        let mut backups = catalog.backups.iter();
+        backups.any(|backup| backup.at.store == *name && !backup.copied)
+    });
+    let stored: Vec<&TenantId> = stored.map(|(tenant, _)| tenant).collect();
+    if let Some(held) = stored.iter().find(|tenant| policy::is_held(state, tenant)) {
+        let why = format!("it holds backups of tenant {held}, which is under a legal hold");
+        return Err(Refusal::field("store", why));
+    }
+    if !stored.is_empty() && !order.force {
+        let why = format!(
+            "it holds backups of {} tenants; add another store and let them expire, or use --force to drop them from \
+             the catalog",
+            stored.len()
+        );
+        return Err(Refusal::field("store", why));
+    }
+    if let Some(group) = wal_archive::groups_in(state, name).next().filter(|_| !order.force) {
+        let why = format!(
+            "it holds the WAL archive of group {group}; add another store and let it expire, or use --force to give it up"
+        );
+        return Err(Refusal::field("store", why));
+    }
+    copy::removed(state, &store);
+    wal_archive::forget_store(state, name);
+    for tenant in state.backups.clone().keys() {
+        super::edit(state, tenant, |catalog| {
+            catalog.backups.retain(|backup| backup.at.store != *name);
+            catalog.incomplete.retain(|backup| backup.store != *name);
+        });
+    }
+    state.backup_stores.remove(name);
+    Ok(changed(name))
+}
+
+fn changed(name: &Name) -> Change {
+    Change::of(format!("{RESOURCE_PREFIX}store/{name}"))
+}

@@ -1,0 +1,89 @@
+//! Remembers where a deleted tenant's database was, for as long as a WAL archive holds it.
+//!
+//! The archive holds the database under the id that the tenant had. A backup that is made from there is stored under
+//! that id too, and is listed with the tenant's other backups.
+
+use crate::backup::restore::window::{self, Part, Stay};
+use crate::backup::take::Take;
+use crate::backup::{BackupRef, Catalog, Kind, deleted, store, wal_archive};
+use crate::cluster::version;
+use crate::ids::{BackupId, OperationId, TenantId};
+use crate::machine::operation::{self, Goal};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::tenant::Tenant;
+
+/// Stays that are remembered of one tenant, however often it was moved, deleted and undeleted.
+const STAYS_MAX: usize = 16;
+
+pub(crate) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
+    state.backups.get(tenant).map_or(&[], |catalog| &catalog.former)
+}
+
+/// The id of the tenant that was undeleted from this one, or else this id.
+pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
+    if state.tenants.contains_key(id) {
+        return id;
+    }
+    let mut catalogs = state.backups.iter();
+    let found = catalogs.find(|(_, catalog)| catalog.former.iter().any(|stay| stay.database == *id));
+    found.map_or(id, |(current, _)| current)
+}
+
+/// Adds the stays of a tenant that is about to be removed to its catalog.
+pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
+    // Replay stops only at a commit, and DROP DATABASE removes the files before its own. So the last time to restore
+    // must be before an earlier commit: the one that disables the tenant's logins.
+    let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
+    let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
+    // A tenant that is given up with its lost group is not dropped, and is in the archive up to its end.
+    let is_lost = state.groups.get(&tenant.placement.group).is_some_and(|group| group.fenced);
+    let cut_off = cut_off.or((is_lost && tenant.has_database()).then_some(state.clock));
+    let Some(cut_off) = cut_off.filter(|_| state.cluster.version >= version::RELEASE_0_2) else {
+        return;
+    };
+    let stays = &mut catalog.former;
+    stays.extend(window::stays(state, tenant).map(|(group, arrived, left)| Stay {
+        database: tenant.id.clone(),
+        group: group.clone(),
+        arrived,
+        left: left.unwrap_or(cut_off),
+    }));
+    stays.retain(|stay| is_archived(state, stay));
+    stays.drain(..stays.len().saturating_sub(STAYS_MAX));
+}
+
+/// Whether a WAL archive still holds some of it, or will once the WAL that is waiting has arrived.
+pub(crate) fn is_archived(state: &State, stay: &Stay) -> bool {
+    let newest = wal_archive::of(state, &stay.group).last();
+    let is_awaited = state.cluster.version >= version::RELEASE_0_3
+        && newest.is_some_and(|archive| archive.awaits(state, stay.arrived));
+    is_awaited || !stay.parts(state, state.clock).is_empty()
+}
+
+/// Forgets the deleted tenants that were remembered only for a WAL archive that no longer holds them.
+pub(crate) fn forget_expired(state: &mut State) {
+    let expired = state.backups.iter().filter(|(id, catalog)| {
+        !catalog.former.is_empty()
+            && !state.tenants.contains_key(*id)
+            && !deleted::is_remembered(state, catalog)
+    });
+    for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+        state.backups.remove(&id);
+    }
+}
+
+/// The backup that a restore makes of a dropped database. It stays in the archive's region.
+pub(crate) fn take(state: &State, part: &Part<'_>, operation: &OperationId) -> Result<Take, Refusal> {
+    let archived_in = store::get(state, &part.archive.store)?;
+    let store = store::current(state, &archived_in.region).unwrap_or(archived_in);
+    Ok(Take {
+        backup: BackupRef {
+            store: store.name.clone(),
+            owner: part.database.clone(),
+            id: BackupId::of(operation),
+        },
+        kind: Kind::PointInTime,
+        data_time: None,
+    })
+}

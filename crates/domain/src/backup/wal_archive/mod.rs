@@ -1,0 +1,305 @@
+//! Each group's WAL archives: where its primary should write, and what it reports to be there.
+//!
+//! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store,
+//! when the WAL key is replaced, and after a forced failover, which may use a timeline's number again.
+
+pub mod deleted_tenants;
+
+use serde::{Deserialize, Serialize};
+
+use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
+use crate::cluster::version;
+use crate::group::Group;
+use crate::group::external::features::{self, Feature};
+use crate::group::replication::Cause;
+use crate::ids::{Epoch, Stamp};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// An archive that only grows is written to the log this often.
+pub const REFRESH_MS: u64 = 10 * 60_000;
+/// While an archive has an error, a new text or a new end is written no more often than this.
+const REWORD_MS: u64 = 30_000;
+/// An archive is not taken to be up to date once its last report is this old.
+pub(crate) const STALE_MS: u64 = 25 * 60_000;
+/// Ranges of one archive. Each missing segment ends one.
+pub const RANGES_MAX: usize = 32;
+
+/// Names one pgBackRest repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ArchiveRef {
+    pub store: Name,
+    pub group: Name,
+    /// PostgreSQL's.
+    pub system_identifier: u64,
+    /// Of the last forced failover before it began; 0 if there was none.
+    pub epoch: Epoch,
+    /// The number of the key that its passphrase is derived from; 0 for the cluster's first key.
+    #[serde(default, skip_serializing_if = "is_first_key")]
+    pub wal_key: u64,
+}
+
+fn is_first_key(wal_key: &u64) -> bool {
+    *wal_key == 0
+}
+
+/// One archive, as its group's primary last reported it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Archive {
+    pub at: ArchiveRef,
+    /// Once it is no longer written, it is deleted after this many days.
+    pub keep_days: u32,
+    /// `None` until it has been listed.
+    pub contents: Option<Contents>,
+    /// Why WAL or a base backup cannot be archived.
+    pub error: Option<String>,
+    pub reported: Stamp,
+}
+
+/// What a listing of an archive shows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Contents {
+    /// Oldest first. Each begins with a base backup, and has every WAL segment.
+    pub ranges: Vec<Range>,
+    /// The last range reaches the newest segment.
+    pub is_growing: bool,
+    /// The newest segment that should be there and is not.
+    pub missing: Option<String>,
+}
+
+/// Times to which a database can be restored, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Range {
+    pub from: Stamp,
+    pub until: Stamp,
+}
+
+/// A primary's report about one archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub agent: Name,
+    pub archive: ArchiveRef,
+    pub news: News,
+}
+
+/// What became of an archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum News {
+    Status {
+        /// `None`: as reported before.
+        contents: Option<Contents>,
+        error: Option<String>,
+    },
+    Deleted,
+}
+
+impl ArchiveRef {
+    /// Its folder below `instances/` in the store.
+    pub fn folder(&self) -> String {
+        let name = format!("{}.{}.{}", self.group, self.system_identifier, self.epoch.0);
+        match self.wal_key {
+            0 => name,
+            wal_key => format!("{name}-{wal_key}"),
+        }
+    }
+}
+
+/// The number of the WAL key of the archive in this folder.
+pub fn wal_key_of(folder: &str) -> u64 {
+    let last = folder.rsplit('.').next().and_then(|last| last.split_once('-'));
+    last.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
+}
+
+/// The purpose for which its WAL key derives the passphrase of the archive in this folder.
+pub fn passphrase_purpose(folder: &str) -> String {
+    format!("wal_archive/{folder}")
+}
+
+impl Archive {
+    /// What can be restored, as last reported.
+    pub fn ranges(&self) -> &[Range] {
+        self.contents.as_ref().map_or(&[], |contents| &contents.ranges)
+    }
+
+    /// Whether WAL was arriving when it was last reported.
+    pub(crate) fn was_growing(&self) -> bool {
+        self.error.is_none() && self.has_open_end()
+    }
+
+    /// Whether its last range reached the newest segment when it was last reported.
+    pub(super) fn has_open_end(&self) -> bool {
+        self.contents.as_ref().is_some_and(|contents| contents.is_growing)
+    }
+
+    /// The latest time that it may hold, if it may have grown since its last report and no further report will come.
+    /// Only a restore, which reads the archive, finds out.
+    pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
+        if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
+        {
+            return None;
+        }
+        let later = of(state, &self.at.group).iter().skip_while(|other| other.at != self.at);
+        let succeeded = later.skip(1).filter_map(|other| Some(other.ranges().first()?.from));
+        // What a replaced primary archived after a forced failover is not the group's history.
+        let history = state.replication.get(&self.at.group).into_iter().flat_map(|r| &r.history);
+        let forced = history.filter(|p| p.cause == Cause::Forced && p.epoch > self.at.epoch);
+        succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
+    }
+
+    /// Whether its primary is still to extend it to this time.
+    pub(super) fn awaits(&self, state: &State, time: Stamp) -> bool {
+        let is_later = self.ranges().last().is_some_and(|last| last.until < time);
+        is_later && self.has_open_end() && self.is_reported_on(state)
+    }
+
+    /// Whether every commit so far is in it, or can be sent there at once.
+    pub fn is_up_to_date(&self, state: &State, now: Stamp) -> bool {
+        self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
+    }
+
+    /// Whether its group's primary writes it, and is neither fenced nor silent.
+    fn is_reported_on(&self, state: &State) -> bool {
+        let group = state.groups.get(&self.at.group);
+        group.is_some_and(|group| {
+            !group.fenced && !state.is_silent(&group.primary) && is_written(state, group, &self.at)
+        })
+    }
+}
+
+/// A group's archives, oldest first.
+pub fn of<'a>(state: &'a State, group: &Name) -> &'a [Archive] {
+    state.wal_archives.get(group).map_or(&[], Vec::as_slice)
+}
+
+/// What is known of one archive.
+pub fn find<'a>(state: &'a State, at: &ArchiveRef) -> Option<&'a Archive> {
+    of(state, &at.group).iter().find(|archive| archive.at == *at)
+}
+
+/// The archive that a group's primary should write. `None` if its region archives no WAL, or it is external.
+pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<ArchiveRef> {
+    let history = state.replication.get(&group.name).into_iter().flat_map(|r| &r.history);
+    let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
+    // The history forgets old promotions.
+    let known = of(state, &group.name).iter().map(|archive| archive.at.epoch);
+    let store = archiving_store(state, group)?;
+    Some(ArchiveRef {
+        store: store.name.clone(),
+        wal_key: state.keys.wal_key_of(store),
+        group: group.name.clone(),
+        system_identifier,
+        epoch: forced.chain(known).max().unwrap_or(Epoch(0)),
+    })
+}
+
+pub(crate) fn archiving_store<'a>(state: &'a State, group: &Group) -> Option<&'a Store> {
+    let archives = !features::lacks(state, &group.name, Feature::PointInTimeRestore);
+    store::current(state, &group.region).filter(|store| archives && store.pitr_days > 0)
+}
+
+pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {
+    let is_newest = of(state, &group.name).last().is_some_and(|last| last.at == *at);
+    is_newest && wanted(state, group, at.system_identifier).as_ref() == Some(at)
+}
+
+/// An archive of a group that is no longer written, and whose time is over.
+pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Archive> {
+    let mut former = of(state, &group.name)
+        .iter()
+        .filter(|a| !is_written(state, group, &a.at))
+        .filter(|_| !crate::group::integrity::guard::is_primary_damaged(state, group));
+    former.find(|archive| now.millis_since(archive.reported) > u64::from(archive.keep_days) * DAY_MS)
+}
+
+/// Whether a report is worth a log entry: it says more than that the archive has grown a little.
+pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
+    let newest = of(state, &report.archive.group).last();
+    let News::Status { contents, error } = &report.news else {
+        return find(state, &report.archive).is_some();
+    };
+    let Some(known) = newest.filter(|known| known.at == report.archive) else {
+        return true;
+    };
+    let without_end = |contents: &Contents| {
+        let mut contents = contents.clone();
+        if let Some(last) = contents.ranges.last_mut().filter(|_| contents.is_growing) {
+            last.until = last.from;
+        }
+        contents
+    };
+    let age = now.millis_since(known.reported);
+    // With an error, the window ends where the archive was last reported to.
+    let has_grown = error.is_some() && contents.is_some() && *contents != known.contents;
+    error.is_some() != known.error.is_some()
+        || ((*error != known.error || has_grown) && age >= REWORD_MS)
+        || (contents.is_some()
+            && contents.as_ref().map(without_end) != known.contents.as_ref().map(without_end))
+        || age >= REFRESH_MS
+}
+
+pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
+    let group = state.group(&report.archive.group)?;
+    group.check_primary(state, &report.agent)?;
+    let (mut archives, name) = (of(state, &group.name).to_vec(), group.name.clone());
+    let position = archives.iter().position(|known| known.at == report.archive);
+    let known = position.map(|position| archives.remove(position));
+    match report.news {
+        News::Deleted if known.is_none() => return Ok(Change::none()),
+        News::Deleted => {}
+        News::Status { contents, .. }
+            if wanted(state, group, report.archive.system_identifier).as_ref() != Some(&report.archive) =>
+        {
+            // Of a former archive, only its primary's last report counts, which says where it ends.
+            let is_last = state.cluster.version >= version::RELEASE_0_3
+                && contents.as_ref().is_some_and(|contents| !contents.is_growing);
+            match position.zip(known).filter(|(_, known)| is_last && known.has_open_end()) {
+                Some((position, known)) => archives.insert(position, Archive { contents, ..known }),
+                None => return Ok(Change::none()),
+            }
+        }
+        News::Status { contents, error } => archives.push(Archive {
+            keep_days: store::get(state, &report.archive.store)?.pitr_days,
+            at: report.archive,
+            contents: contents.or(known.and_then(|known| known.contents)),
+            error,
+            reported: at,
+        }),
+    }
+    set(state, &name, archives);
+    deleted_tenants::forget_expired(state);
+    Ok(Change::of(format!("{RESOURCE_PREFIX}wal/{name}")).with_group(&name))
+}
+
+/// Whether a store is known to hold an archive, so that an empty folder in its place is one that is not mounted.
+pub fn has_archives(state: &State, store: &Name) -> bool {
+    let mut all = state.wal_archives.values().flatten();
+    all.any(|archive| archive.at.store == *store && archive.contents.is_some())
+}
+
+/// The groups that have something to restore in a store.
+pub(super) fn groups_in<'a>(state: &'a State, store: &'a Name) -> impl Iterator<Item = &'a Name> {
+    let all = state.wal_archives.values().flatten();
+    all.filter(move |a| a.at.store == *store && !a.ranges().is_empty()).map(|a| &a.at.group)
+}
+
+/// Forgets the archives in a store that is being removed.
+pub(super) fn forget_store(state: &mut State, store: &Name) {
+    for (group, mut archives) in state.wal_archives.clone() {
+        archives.retain(|archive| archive.at.store != *store);
+        set(state, &group, archives);
+    }
+}
+
+fn set(state: &mut State, group: &Name, archives: Vec<Archive>) {
+    match archives.is_empty() {
+        true => state.wal_archives.remove(group),
+        false => state.wal_archives.insert(group.clone(), archives),
+    };
+}

@@ -1,0 +1,261 @@
+//! Records of what an agent hosts, signed by the registry and stored unchanged by the agent.
+//!
+//! They are used to recover when the registry is lost.
+//!
+//! Deliberately absent: display names, labels, and the key of a tenant's audit records, which must stay destroyable.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::restore::window;
+use crate::group::external::ExternalGroup;
+use crate::group::replication::Replication;
+use crate::group::{Group, Region};
+use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::state::State;
+use crate::tenant::credential::Credential;
+use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenant};
+use crate::values::{Cidr, Claim, Name, Slug};
+
+/// The layout that is written today.
+pub const FORMAT: u32 = 1;
+
+/// No number that was ever said is larger: a registry that counts a million a second is there after 140 years.
+pub const NUMBER_MAX: u64 = 1 << 52;
+
+/// A number that no registry gave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "its {what} is {number}, above the maximum of {NUMBER_MAX}: it was forged, or its registry was faulty"
+)]
+pub struct NumberOutOfRange {
+    pub what: &'static str,
+    pub number: u64,
+}
+
+/// One thing that the registry said to one agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Statement {
+    pub format: u32,
+    pub cluster: String,
+    pub cluster_id: String,
+    /// To whom it was said.
+    pub agent: Name,
+    /// Of what it says; of two on one subject the newer holds.
+    pub revision: Revision,
+    /// When it was said.
+    pub at: Stamp,
+    pub said: StatementBody,
+}
+
+/// What was said.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatementBody {
+    /// The agent's own group.
+    Group(Box<HostedGroup>),
+    /// A tenant is placed on the agent's group, or has left it for the group that this names.
+    Hosts(Box<HostedTenant>),
+    /// It is not any more, and never will be again under this id.
+    Gone(TenantId),
+}
+
+/// A group and its region.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostedGroup {
+    pub group: Group,
+    pub region: Region,
+    /// Left out for a group that never had a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+    /// Opens the passwords in records that are newer than any backup. Left out for agents that cannot read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
+    /// Set for an external group. It lacks the provider's CA, which the acting agent reports again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<ExternalGroup>,
+}
+
+/// What is needed to resolve a tenant again. Its database carries its id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostedTenant {
+    pub id: TenantId,
+    pub slug: Slug,
+    pub status: Status,
+    pub access_mode: AccessMode,
+    pub regions: Vec<Name>,
+    pub class: Class,
+    pub claims: Vec<Claim>,
+    pub placement: Placement,
+    pub schema: Schema,
+    pub allowlist: Vec<Cidr>,
+    pub connections_max: u32,
+    pub settings: BTreeMap<String, Setting>,
+    pub credential: Credential,
+    pub legal_hold: bool,
+    pub created: Stamp,
+}
+
+/// Whom a statement is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Subject {
+    Group(Name),
+    Tenant(TenantId),
+}
+
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Subject::Group(name) => write!(f, "group/{name}"),
+            Subject::Tenant(id) => write!(f, "tenant/{id}"),
+        }
+    }
+}
+
+impl Statement {
+    /// Whether its numbers can be: one from beyond would leave no room for all that comes after it.
+    pub fn check(&self) -> Result<(), NumberOutOfRange> {
+        let own = [("revision", self.revision.0), ("time", self.at.0)];
+        let body = match &self.said {
+            StatementBody::Group(hosting) => [
+                ("epoch", hosting.group.epoch.0),
+                ("group's revision", hosting.group.modified.0),
+                ("election's epoch", hosting.replication.as_ref().map_or(0, |r| r.epoch.0)),
+            ],
+            StatementBody::Hosts(hosted) => [
+                ("placement number", hosted.placement.number.0),
+                ("credential's version", hosted.credential.version),
+                ("time of creation", hosted.created.0),
+            ],
+            StatementBody::Gone(_) => [("", 0); 3],
+        };
+        let absurd = own.into_iter().chain(body).find(|(_, number)| *number > NUMBER_MAX);
+        absurd.map_or(Ok(()), |(what, number)| Err(NumberOutOfRange { what, number }))
+    }
+}
+
+impl StatementBody {
+    /// Whom it is about.
+    pub fn subject(&self) -> Subject {
+        match self {
+            StatementBody::Group(hosting) => Subject::Group(hosting.group.name.clone()),
+            StatementBody::Hosts(hosted) => Subject::Tenant(hosted.id.clone()),
+            StatementBody::Gone(id) => Subject::Tenant(id.clone()),
+        }
+    }
+}
+
+impl HostedTenant {
+    /// What an agent needs to hear of a tenant.
+    pub fn of(tenant: &Tenant) -> HostedTenant {
+        let tenant = tenant.clone();
+        HostedTenant {
+            id: tenant.id,
+            slug: tenant.slug,
+            status: tenant.status,
+            access_mode: tenant.access_mode,
+            regions: tenant.regions,
+            class: tenant.class,
+            claims: tenant.claims.to_vec(),
+            placement: tenant.placement,
+            schema: tenant.schema,
+            allowlist: tenant.allowlist,
+            connections_max: tenant.connections_max,
+            settings: tenant.settings,
+            credential: tenant.credential,
+            legal_hold: tenant.legal_hold,
+            created: tenant.created,
+        }
+    }
+}
+
+/// Whether a host hears the same of both. Each field of a tenant is named, so that a new one cannot be forgotten.
+pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
+    let Tenant {
+        id,
+        slug,
+        display_name: _,
+        status,
+        access_mode,
+        regions,
+        class,
+        claims,
+        placement,
+        schema,
+        allowlist,
+        connections_max,
+        settings,
+        labels: _,
+        credential,
+        audit_key: _,
+        legal_hold,
+        created,
+        updated: _,
+        modified: _,
+        operation: _,
+        dispute: _,
+        // It is tried again there.
+        unready: _,
+        digest: _,
+    } = one;
+    (id, slug, status, access_mode) == (&other.id, &other.slug, &other.status, &other.access_mode)
+        && (regions, class, claims) == (&other.regions, &other.class, &other.claims)
+        && (placement, schema, allowlist) == (&other.placement, &other.schema, &other.allowlist)
+        && (connections_max, settings) == (&other.connections_max, &other.settings)
+        && (credential, legal_hold, created) == (&other.credential, &other.legal_hold, &other.created)
+}
+
+/// What a tenant's host is to hear of it; nothing while this State does not know it: it may be behind.
+pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
+    match state.tenants.get(id) {
+        Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
+            Some((tenant.modified, StatementBody::Hosts(Box::new(HostedTenant::of(tenant)))))
+        }
+        Some(_) => None,
+        None if state.tombstones.contains_key(id) => Some((state.revision, StatementBody::Gone(id.clone()))),
+        None => None,
+    }
+}
+
+/// What an agent is to hear of its own group.
+pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody)> {
+    let region = state.regions.get(&group.region)?.clone();
+    let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);
+    let key_ring = state.keys.ring.clone().filter(|_| is_readable);
+    let mut group = group.clone();
+    // An earlier release could not read a record with these fields, and the agent reports them again after a restore.
+    for member in &mut group.members {
+        member.facts.remove_version_9_fields();
+    }
+    Some((
+        group.modified,
+        StatementBody::Group(Box::new(HostedGroup {
+            replication: state.replication.get(&group.name).cloned(),
+            external: (state.external_groups.get(&group.name)).map(ExternalGroup::without_ca),
+            key_ring,
+            group,
+            region,
+        })),
+    ))
+}
+
+/// Makes a statement of it.
+pub fn state_to(
+    state: &State,
+    agent: &Name,
+    at: Stamp,
+    (revision, body): (Revision, StatementBody),
+) -> Statement {
+    Statement {
+        format: FORMAT,
+        cluster: state.cluster.name.clone(),
+        cluster_id: state.cluster.id.clone(),
+        agent: agent.clone(),
+        revision,
+        at,
+        said: body,
+    }
+}

@@ -1,0 +1,73 @@
+//! The command that creates a cluster.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::principal;
+use crate::access::role::{Role, Scope};
+use crate::cluster::version;
+use crate::group::{self, Region};
+use crate::ids::{NodeId, Stamp};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, Node, State};
+use crate::secret::Sealed;
+use crate::values::Name;
+
+/// The beginning of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BootstrapCluster {
+    pub cluster: Name,
+    pub cluster_id: String,
+    pub root_ca_pem: String,
+    /// Certificates of the issuing CA and the root.
+    pub issuing_chain_pem: String,
+    pub issuing_key: Sealed,
+    /// The root CA's key, with which the issuing CA renews itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_ca_key: Option<Sealed>,
+    pub audit_key: Sealed,
+    pub regions: Vec<Region>,
+    pub admin: String,
+    pub node: NodeId,
+    pub api_address: String,
+    pub peer_address: String,
+    /// The version that the cluster begins with: the founding program's own. Programs that knew one only named none.
+    #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
+    pub version: u32,
+}
+
+fn first_version() -> u32 {
+    version::FIRST
+}
+
+fn is_first_version(version: &u32) -> bool {
+    *version == version::FIRST
+}
+
+pub(crate) fn apply(state: &mut State, at: Stamp, order: BootstrapCluster) -> Result<Change, Refusal> {
+    for region in order.regions {
+        group::create_region(state, region)?;
+    }
+    state.cluster.name = order.cluster.to_string();
+    state.cluster.id = order.cluster_id;
+    state.cluster.version = order.version;
+    state.cluster.root_ca_pem = order.root_ca_pem;
+    state.cluster.issuing_chain_pem = order.issuing_chain_pem;
+    state.cluster.issuing_key = Some(order.issuing_key);
+    state.ca.root_key = order.root_ca_key;
+    state.cluster.audit_key = Some(order.audit_key);
+    state.policy_rev = 1;
+    let node = Node {
+        id: order.node,
+        api: order.api_address,
+        peer: order.peer_address,
+        joined: at,
+        successor: None,
+    };
+    state.next_node = order.node.next();
+    let principal = format!("spiffe://{}/node/{}", state.cluster.name, order.node);
+    state.nodes.insert(order.node, node);
+    principal::admit(state, at, &principal, Role::Node, Scope::Fleet);
+    principal::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
+    Ok(Change::of("cluster".to_owned()))
+}

@@ -1,0 +1,342 @@
+//! Renews the issuing CA, and replaces the root CA in stages.
+//!
+//! ```text
+//! roots: A ── start ─► A B ── switch ─► B A ── finish ─► B        the first root is the one that issues
+//!          ◄─ revert ──    ◄── revert ──
+//! ```
+//! `Cluster::root_ca_pem` is the bundle of trusted roots. Certificates and keys are made before they are proposed.
+
+use std::fmt;
+
+use imbl::OrdSet;
+use serde::{Deserialize, Serialize};
+
+use crate::access::identity::enrollment;
+use crate::access::role::Role;
+use crate::cluster::version::RELEASE_0_2;
+use crate::ids::{Revision, Stamp, TokenId};
+use crate::machine::command::{Description, Effect, Requirement, on_fleet};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+
+/// What audit records call the CA.
+pub const RESOURCE: &str = "ca";
+/// How many of those that are behind a refusal names.
+const NAMED_MAX: usize = 3;
+
+/// What the registry holds of the CA, in addition to the certificates and the issuing key in `Cluster`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ca {
+    /// The key of the root that issues. Without it the issuing CA cannot renew itself.
+    pub root_key: Option<Sealed>,
+    pub rotation: Option<Rotation>,
+    /// When the bundle last changed. A watch from before then has outdated roots.
+    pub roots_changed: Revision,
+    /// Roots that are no longer trusted, for verifying the agents' records that were signed under them.
+    pub retired_roots_pem: String,
+}
+
+/// A replacement of the root that is in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rotation {
+    pub stage: Stage,
+    /// When the stage began.
+    pub since: Stamp,
+    /// The root that issues.
+    pub root_pem: String,
+    /// The root that is trusted but does not issue.
+    pub other: Hierarchy,
+    /// The principals that have reported this stage's roots and issuing CA in use.
+    pub confirmed: OrdSet<String>,
+}
+
+/// How far a rotation is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// Both roots are trusted, and only the old one has issued.
+    Trusting,
+    /// The new root issues.
+    Issuing,
+    /// The old root issues again, and certificates under the new one may still be in use.
+    Reverting,
+}
+
+/// A root and its issuing CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Hierarchy {
+    pub root_pem: String,
+    pub root_key: Option<Sealed>,
+    /// Certificates of the issuing CA and the root.
+    pub issuing_chain_pem: String,
+    pub issuing_key: Sealed,
+}
+
+/// The commands about the CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Renew(Renew),
+    Start(Hierarchy),
+    Switch(Gate),
+    Finish(Gate),
+    Revert(Gate),
+    /// The actor uses the roots and the issuing CA of the stage that began at this revision.
+    Confirm(Revision),
+}
+
+/// Replaces the issuing CA with another one under the same root.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Renew {
+    /// The chain that it replaces.
+    pub replaces_pem: String,
+    pub issuing_chain_pem: String,
+    pub issuing_key: Sealed,
+    /// The root's key, if the registry is to hold it from now on.
+    pub root_key: Option<Sealed>,
+}
+
+/// What must hold before a step that would cut off a principal that is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Gate {
+    /// The shortest stage. One process confirms for its principal, and the others need this long to follow.
+    pub settle_ms: u64,
+    pub force: bool,
+}
+
+/// What the next step waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Behind {
+    /// It pins only the old root.
+    EnrollmentToken {
+        id: TokenId,
+        role: Role,
+    },
+    Principal {
+        id: String,
+        role: Role,
+    },
+    /// An unused join token, which pins the root that issues now.
+    Token {
+        name: String,
+        role: Role,
+        expires: Stamp,
+    },
+}
+
+impl fmt::Display for Behind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Behind::Principal { id, .. } => f.write_str(id),
+            Behind::EnrollmentToken { id, .. } => write!(f, "the enrollment token {id}"),
+            Behind::Token { name, .. } => write!(f, "the unused join token for {name}"),
+        }
+    }
+}
+
+impl Ca {
+    /// Whether it is left out of State.
+    pub fn is_empty(&self) -> bool {
+        *self == Ca::default()
+    }
+}
+
+impl Order {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeCluster, KnowSelf};
+        let forced = |gate: &Gate| if gate.force { "forced" } else { "" }.to_owned();
+        match self {
+            Order::Renew(order) =>
+                Description::new(RELEASE_0_2, "ca.renew", Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                    .detail(move || if order.root_key.is_some() { "root key stored" } else { "" }.to_owned()),
+            Order::Start(_) =>
+                Description::new(RELEASE_0_2, "ca.start_rotation", on_fleet(ChangeCluster), Effect::Plain),
+            Order::Switch(gate) =>
+                Description::new(RELEASE_0_2, "ca.switch", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Finish(gate) =>
+                Description::new(RELEASE_0_2, "ca.finish_rotation", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Revert(gate) =>
+                Description::new(RELEASE_0_2, "ca.revert", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Confirm(_) =>
+                Description::new(RELEASE_0_2, "ca.confirm", on_fleet(KnowSelf), Effect::Plain),
+        }
+    }
+}
+
+/// The root that issues.
+pub fn root_pem(state: &State) -> &str {
+    match &state.ca.rotation {
+        Some(rotation) => &rotation.root_pem,
+        None => &state.cluster.root_ca_pem,
+    }
+}
+
+/// Those that have not caught up with the present stage. A principal whose certificate has expired needs a join token
+/// in any case, and is left out. So are API tokens and people who use single sign-on, which have nothing to renew.
+pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
+    let Some(rotation) = &state.ca.rotation else {
+        return Vec::new();
+    };
+    let has_no_certificate = |id: &String| match state.certificates.get(id) {
+        Some(held) => held.expires <= now,
+        // No replica has enrolled yet.
+        None => enrollment::has_token(state, id),
+    };
+    // Tokens have no certificate, and a session gets a new one at the next sign-in.
+    let principals =
+        state.principals.values().filter(|known| crate::access::identity::is_enrolled(state, &known.id));
+    let principals = principals
+        .filter(|p| !p.revoked && !rotation.confirmed.contains(&p.id) && !has_no_certificate(&p.id));
+    let principals =
+        principals.map(|principal| Behind::Principal { id: principal.id.clone(), role: principal.role });
+    let tokens = state.tokens.values().filter(|_| rotation.stage == Stage::Trusting);
+    let tokens = tokens.filter(|token| token.spent.is_none() && token.expires > now);
+    let tokens = tokens.map(|token| Behind::Token {
+        name: token.name.to_string(),
+        role: token.role,
+        expires: token.expires,
+    });
+    let mut behind: Vec<Behind> = principals.chain(tokens).collect();
+    if rotation.stage == Stage::Trusting {
+        behind.extend(enrollment::without_other_root(state, rotation));
+    }
+    behind
+}
+
+pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {
+    use Stage::{Issuing, Reverting, Trusting};
+    let stage = state.ca.rotation.as_ref().map(|rotation| rotation.stage);
+    match (order, stage) {
+        (Order::Renew(order), _) => renew(state, order)?,
+        (Order::Confirm(began), _) => return Ok(confirm(state, actor, began)),
+        (Order::Start(other), None) => {
+            let rotation = Rotation {
+                stage: Trusting,
+                since: at,
+                root_pem: state.cluster.root_ca_pem.clone(),
+                other,
+                confirmed: OrdSet::new(),
+            };
+            begin_stage(state, rotation);
+        }
+        (Order::Start(_), Some(_)) => {
+            return Err(refuse("a rotation is in progress; finish or revert it first"));
+        }
+        (_, None) => {
+            return Err(refuse("no rotation is in progress; start one with `reeve ca rotate start`"));
+        }
+        (Order::Switch(gate), Some(Trusting | Reverting)) => {
+            gate.check(state, at)?;
+            swap(state, at, Issuing);
+        }
+        (Order::Switch(_), Some(Issuing)) => {
+            return Err(refuse("the new root issues already; run `reeve ca rotate finish`"));
+        }
+        (Order::Finish(gate), Some(Issuing)) | (Order::Revert(gate), Some(Reverting)) => {
+            gate.check(state, at)?;
+            if let Some(dropped) = end(state) {
+                state.ca.retired_roots_pem.push_str(&dropped.root_pem);
+            }
+        }
+        (Order::Finish(_), Some(Trusting | Reverting)) => {
+            return Err(refuse("the new root does not issue; run `reeve ca rotate switch` first"));
+        }
+        // Going back never waits: the old root has been trusted all along.
+        (Order::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
+        (Order::Revert(_), Some(Trusting)) => drop(end(state)),
+    }
+    Ok(Change::of(RESOURCE.to_owned()))
+}
+
+fn refuse(why: &str) -> Refusal {
+    Refusal::CaState(why.to_owned())
+}
+
+fn renew(state: &mut State, order: Renew) -> Result<(), Refusal> {
+    if order.replaces_pem != state.cluster.issuing_chain_pem {
+        return Err(refuse("the issuing CA has just been replaced; see `reeve ca status`"));
+    }
+    state.cluster.issuing_chain_pem = order.issuing_chain_pem;
+    state.cluster.issuing_key = Some(order.issuing_key);
+    if order.root_key.is_some() {
+        state.ca.root_key = order.root_key;
+    }
+    Ok(())
+}
+
+fn confirm(state: &mut State, actor: &str, began: Revision) -> Change {
+    let is_present_stage = state.ca.roots_changed == began;
+    let rotation = state.ca.rotation.as_mut().filter(|_| is_present_stage);
+    match rotation.is_some_and(|rotation| rotation.confirmed.insert(actor.to_owned()).is_none()) {
+        true => Change::of(RESOURCE.to_owned()),
+        false => Change::none(),
+    }
+}
+
+/// Lets the other root issue.
+fn swap(state: &mut State, at: Stamp, stage: Stage) {
+    let (Some(before), Some(issuing_key)) = (state.ca.rotation.clone(), state.cluster.issuing_key.clone())
+    else {
+        return;
+    };
+    let next = before.other;
+    let other = Hierarchy {
+        root_pem: before.root_pem,
+        root_key: std::mem::replace(&mut state.ca.root_key, next.root_key),
+        issuing_chain_pem: std::mem::replace(&mut state.cluster.issuing_chain_pem, next.issuing_chain_pem),
+        issuing_key,
+    };
+    state.cluster.issuing_key = Some(next.issuing_key);
+    let rotation = Rotation { stage, since: at, root_pem: next.root_pem, other, confirmed: OrdSet::new() };
+    begin_stage(state, rotation);
+}
+
+fn begin_stage(state: &mut State, rotation: Rotation) {
+    state.cluster.root_ca_pem = format!("{}{}", rotation.root_pem, rotation.other.root_pem);
+    state.ca.roots_changed = state.revision.next();
+    state.ca.rotation = Some(rotation);
+}
+
+/// Stops trusting the root that does not issue, and returns it.
+fn end(state: &mut State) -> Option<Hierarchy> {
+    let rotation = state.ca.rotation.take()?;
+    state.cluster.root_ca_pem = rotation.root_pem;
+    state.ca.roots_changed = state.revision.next();
+    Some(rotation.other)
+}
+
+impl Gate {
+    /// Refuses while anyone is behind, or the stage is too young.
+    pub fn check(self, state: &State, now: Stamp) -> Result<(), Refusal> {
+        let Some(rotation) = state.ca.rotation.as_ref().filter(|_| !self.force) else {
+            return Ok(());
+        };
+        let behind = behind(state, now);
+        if !behind.is_empty() {
+            let mut named: Vec<String> = behind.iter().take(NAMED_MAX).map(Behind::to_string).collect();
+            if behind.len() > NAMED_MAX {
+                named.push(format!("{} more", behind.len() - NAMED_MAX));
+            }
+            return Err(Refusal::CaState(format!(
+                "this step would cut off {}; `reeve ca status` shows what each needs",
+                named.join(", ")
+            )));
+        }
+        match self.settle_ms.saturating_sub(now.millis_since(rotation.since)) {
+            0 => Ok(()),
+            left_ms => Err(Refusal::CaState(format!(
+                "some processes may not have checked their certificates yet; retry in {} s",
+                left_ms.div_ceil(1_000)
+            ))),
+        }
+    }
+}

@@ -1,0 +1,451 @@
+//! The key ring in State, and the steps by which it changes.
+//!
+//! ```text
+//! Stage ─► every node opens the new ring and reports ─► Activate ─┬─► Rewrap*       secrets in State
+//!                                                                 ├─► ReportNode    each node's data key
+//!                                                                 └─► ReportStore   the keys in each backup store
+//! ```
+//! A ring is encrypted before it is proposed, so nothing here sees a key. A cluster has no ring until its first change.
+
+pub mod envelopes;
+pub mod needs;
+pub mod provider_check;
+pub mod rewrap;
+mod ring;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::ring::{
+    Auth, FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id, wal_key_number,
+};
+use crate::backup::Store;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::group::{Group, Member, MemberStatus};
+use crate::ids::{NodeId, Revision, Stamp};
+use crate::machine::command::{Command, Description, Effect, Requirement, on_fleet};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// What an agent lists with its steps if it can work with a key ring.
+pub const CAPABILITY: &str = "keys";
+/// The resource of every change of keys in the audit log.
+pub const RESOURCE: &str = "keys";
+/// Each tenant's key object holds a copy of the ring, so the ring must stay small.
+pub const KEYS_MAX: usize = 100;
+/// The shortest interval of scheduled rotation.
+pub const EVERY_MS_MIN: u64 = 60_000;
+
+/// The key ring, and how far its last change has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Keys {
+    /// Of the last ring that was staged, also if it was cancelled.
+    pub generation: u64,
+    pub ring: Option<Arc<Ring>>,
+    /// Takes effect when every node has opened it.
+    pub pending: Option<Arc<Ring>>,
+    /// When each key left the ring, by id.
+    pub retired: BTreeMap<String, Stamp>,
+    pub nodes: BTreeMap<NodeId, NodeReport>,
+    pub stores: BTreeMap<Name, StoreReport>,
+    pub schedule: Option<Schedule>,
+}
+
+/// What a node has done with the ring.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeReport {
+    /// The pending generation that it has opened through that ring's provider, and saved.
+    pub staged: u64,
+    /// The generation that it encrypts with, and that protects its data key.
+    pub active: u64,
+    /// Why it cannot go on. Empty: it can.
+    pub error: String,
+    /// A file with keys in plain text that it should not have and did not remove. Empty: none.
+    pub key_file: String,
+}
+
+/// What a backup store holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoreReport {
+    /// Tells the store from a later one of the same name.
+    pub store_revision: Revision,
+    /// All of its key objects were encrypted with this generation.
+    pub generation: u64,
+    /// The newest WAL key that it holds. Its archives begin with no newer one.
+    pub wal_key: u64,
+    /// Key objects that are damaged or another cluster's.
+    pub unreadable: u32,
+    /// Why the last attempt failed. Empty: it did not.
+    pub error: String,
+}
+
+/// Scheduled rotation of the root key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Schedule {
+    pub every_ms: u64,
+    /// When it was set.
+    pub since: Stamp,
+}
+
+/// Why a new ring is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    Rotate,
+    Retire,
+    Provider,
+    Recovery,
+}
+
+/// The commands about keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Stage {
+        purpose: Purpose,
+        ring: Arc<Ring>,
+    },
+    Activate {
+        generation: u64,
+    },
+    Cancel,
+    Rewrap(rewrap::Rewrap),
+    ReportNode {
+        node: NodeId,
+        report: NodeReport,
+    },
+    ReportStore {
+        agent: Name,
+        store: Name,
+        generation: u64,
+        unreadable: u32,
+        error: String,
+    },
+    /// 0 turns it off.
+    SetSchedule {
+        every_ms: u64,
+    },
+    /// Why the provider does not open the ring for a node. Empty: it does again.
+    ReportProvider {
+        node: NodeId,
+        error: String,
+    },
+}
+
+impl Keys {
+    /// Whether keys were never changed.
+    pub fn is_empty(&self) -> bool {
+        *self == Keys::default()
+    }
+
+    /// A store's last report, unless it is of an earlier store of that name.
+    pub fn report_of(&self, store: &Store) -> Option<&StoreReport> {
+        let report = self.stores.get(&store.name);
+        report.filter(|report| report.store_revision == store.revision)
+    }
+
+    /// The generation that a store's key objects are known to have.
+    pub fn generation_of(&self, store: &Store) -> u64 {
+        self.report_of(store).map_or(0, |report| report.generation)
+    }
+
+    /// The WAL key with which archives in this store are written.
+    pub fn wal_key_of(&self, store: &Store) -> u64 {
+        let Some(ring) = &self.ring else { return 0 };
+        let held = self.report_of(store).map(|report| report.wal_key);
+        held.filter(|held| ring.wal_keys().any(|number| number == *held)).unwrap_or_else(|| ring.wal_key())
+    }
+
+    fn is_leaving(&self, id: &str) -> bool {
+        let has = |ring: &Option<Arc<Ring>>| ring.as_ref().map(|ring| ring.key(id).is_some());
+        self.retired.contains_key(id) || (has(&self.ring), has(&self.pending)) == (Some(true), Some(false))
+    }
+}
+
+impl Order {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
+        let before = state.keys.clone();
+        match self {
+            Order::Stage { ring, purpose } => {
+                stage(state, ring)?;
+                if purpose == Purpose::Rotate {
+                    crate::tenant::erasure::erase::note_resolved_alias(state);
+                }
+            }
+            Order::ReportProvider { node, error } => {
+                return provider_check::report(state, node, error).map(change_if);
+            }
+            Order::Activate { generation } => activate(state, at, generation),
+            Order::Cancel => state.keys.pending = None,
+            Order::Rewrap(order) => {
+                return Ok(change_if(rewrap::apply(state, &order, state.revision.next())));
+            }
+            Order::ReportNode { node, report } if state.nodes.contains_key(&node) => {
+                state.keys.nodes.retain(|id, _| state.nodes.contains_key(id));
+                state.keys.nodes.insert(node, report);
+            }
+            Order::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
+            Order::ReportStore { agent, store, generation, unreadable, error } => {
+                report_store(state, &agent, &store, generation, unreadable, error)
+            }
+            Order::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
+        }
+        Ok(change_if(state.keys != before))
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::ChangeCluster;
+        match self {
+            Order::Stage { purpose, ring } => {
+                let name = match purpose {
+                    Purpose::Rotate => "key.rotate",
+                    Purpose::Retire => "key.retire",
+                    Purpose::Provider => "key.set_provider",
+                    Purpose::Recovery => "key.set_recovery_key",
+                };
+                Description::new(RELEASE_0_2, name, Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                    .since_if(RELEASE_0_3, ring.provider.ca_file().is_some())
+            }
+            Order::Activate { generation } =>
+                Description::new(RELEASE_0_2, "key.activate", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("generation {generation}")),
+            Order::Cancel =>
+                Description::new(RELEASE_0_2, "key.cancel", on_fleet(ChangeCluster), Effect::Plain),
+            Order::Rewrap(order) =>
+                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{} secrets", order.secrets.len())),
+            Order::ReportNode { node, report } => {
+                let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
+                Description::new(RELEASE_0_2, "key.report_node", requirement, Effect::Plain)
+                    .detail(move || format!("node {node} uses generation {}", report.active))
+            }
+            Order::ReportStore { agent, store, error, .. } =>
+                Description::new(RELEASE_0_2, "key.report_store", Requirement::Agent(agent), Effect::Plain)
+                    .detail(move || match error.is_empty() {
+                        true => format!("store {store} is up to date"),
+                        false => format!("store {store}: {error}"),
+                    }),
+            Order::SetSchedule { .. } =>
+                Description::new(RELEASE_0_2, "key.schedule", on_fleet(ChangeCluster), Effect::Plain),
+            Order::ReportProvider { node, error } => {
+                let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
+                Description::new(RELEASE_0_3, "key.report_provider", requirement, Effect::Plain)
+                    .detail(move || match error.is_empty() {
+                        true => format!("node {node} can open the ring"),
+                        false => format!("node {node}: {error}"),
+                    })
+            }
+        }
+    }
+}
+
+fn change_if(happened: bool) -> Change {
+    match happened {
+        true => Change::of(RESOURCE.to_owned()),
+        false => Change::none(),
+    }
+}
+
+/// Refuses a command with a secret that was encrypted just before its key was retired: nothing could decrypt it.
+pub(crate) fn check(state: &State, command: &Command) -> Result<(), Refusal> {
+    if state.keys.retired.is_empty() && state.keys.pending.is_none() {
+        return Ok(());
+    }
+    let ids = envelopes::count(command);
+    match ids.keys().find(|id| state.keys.is_leaving(id)) {
+        Some(id) => Err(Refusal::Keys(format!(
+            "key {id} was retired while this request was on its way; send it again"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The id of the key that the cluster was created with.
+pub fn first_id(state: &State) -> &str {
+    match (&state.keys.ring, &state.cluster.audit_key) {
+        (Some(ring), _) => &ring.first,
+        (None, Some(sealed)) => sealed.parts().kid,
+        (None, None) => "",
+    }
+}
+
+/// Whether a member's agent can work with a key ring.
+pub fn is_capable(member: &Member) -> bool {
+    member.facts.steps.contains(CAPABILITY)
+}
+
+/// Why no new ring can be staged now, whatever it holds.
+pub fn check_idle(state: &State) -> Result<(), Refusal> {
+    if state.keys.pending.is_some() {
+        let why =
+            "another change of keys is waiting for nodes; see `reeve key ls`, or run `reeve key cancel`";
+        return Err(Refusal::Keys(why.to_owned()));
+    }
+    let groups = state.groups.values().filter(|group| !group.fenced);
+    let mut members = groups.flat_map(|group| &group.members);
+    match members.find(|member| member.status != MemberStatus::Joining && !is_capable(member)) {
+        Some(member) => Err(Refusal::Keys(format!(
+            "agent {} cannot work with replaced keys; upgrade it first",
+            member.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
+    let refused = |why: String| Err(Refusal::Keys(why));
+    check_idle(state)?;
+    if ring.generation != state.keys.generation + 1 || ring.first != first_id(state) {
+        return refused("the keys changed since this request was made; send it again".to_owned());
+    }
+    if ring.keys.len() > KEYS_MAX {
+        return refused(format!("the ring holds {KEYS_MAX} keys; retire some with `reeve key retire`"));
+    }
+    let (provider, had_recovery) = match &state.keys.ring {
+        Some(old) => (old.provider.clone(), old.recovery.is_some()),
+        None => (Provider::first_file(&ring.first), false),
+    };
+    if ring.provider != provider && !(had_recovery && ring.recovery.is_some()) {
+        return refused(
+            "the root.key in your safe will not open what is written with another provider; first create a \
+             recovery key with `reeve key recovery`"
+                .to_owned(),
+        );
+    }
+    if needs::keys(state).iter().any(|key| ring.key(&key.id).is_none()) {
+        for (key, needs) in needs::all(state) {
+            if ring.key(&key.id).is_none() && !needs.is_empty() {
+                return refused(format!(
+                    "key {} is still needed by {}; `reeve key ls` shows when it is free",
+                    key.id,
+                    needs.join(", ")
+                ));
+            }
+        }
+    }
+    state.keys.generation = ring.generation;
+    state.keys.pending = Some(ring);
+    crate::tenant::erasure::erase::note_providers(state);
+    Ok(())
+}
+
+/// The nodes that have yet to open the pending ring.
+pub fn nodes_behind(state: &State) -> impl Iterator<Item = NodeId> + '_ {
+    let pending = state.keys.pending.as_ref().map(|ring| ring.generation);
+    let staged = |id: &NodeId| state.keys.nodes.get(id).map(|report| report.staged);
+    let nodes = state.nodes.keys().copied();
+    nodes.filter(move |id| pending.is_some() && staged(id) != pending)
+}
+
+fn activate(state: &mut State, at: Stamp, generation: u64) {
+    let ring = state.keys.pending.clone();
+    let Some(ring) = ring.filter(|ring| ring.generation == generation) else {
+        return;
+    };
+    if nodes_behind(state).next().is_some() {
+        return;
+    }
+    for key in needs::keys(state) {
+        if ring.key(&key.id).is_none() {
+            state.keys.retired.insert(key.id, at);
+        }
+    }
+    // Each store keeps its WAL key until it holds the new one.
+    let reports = state.backup_stores.values().map(|store| {
+        let report = StoreReport {
+            store_revision: store.revision,
+            wal_key: state.keys.wal_key_of(store),
+            ..state.keys.report_of(store).cloned().unwrap_or_default()
+        };
+        (store.name.clone(), report)
+    });
+    state.keys.stores = reports.collect();
+    state.keys.pending = None;
+    state.keys.ring = Some(ring);
+    // A group's signed record holds the ring, and is sent to its agents again.
+    for mut group in state.groups.clone().values().cloned() {
+        group.modified = state.revision.next();
+        state.groups.insert(group.name.clone(), group);
+    }
+}
+
+/// The groups whose primary may encrypt a store's key objects again. Empty if the store is up to date.
+pub fn store_workers<'a>(state: &'a State, store: &'a Store) -> impl Iterator<Item = &'a Group> {
+    let ring = state.keys.ring.as_ref();
+    let is_due = ring.is_some_and(|ring| state.keys.generation_of(store) != ring.generation);
+    state.groups.values().filter(move |group| {
+        let mut primary = group.members.iter().filter(|member| member.name == group.primary);
+        is_due && group.region == store.region && !group.fenced && primary.any(is_capable)
+    })
+}
+
+fn report_store(
+    state: &mut State,
+    agent: &Name,
+    name: &Name,
+    generation: u64,
+    unreadable: u32,
+    error: String,
+) {
+    let ring = state.keys.ring.clone();
+    let ring = ring.filter(|ring| ring.generation == generation);
+    let (Some(ring), Some(store)) = (ring, state.backup_stores.get(name)) else {
+        return;
+    };
+    if !store_workers(state, store).any(|group| group.primary == *agent) {
+        return;
+    }
+    let (generation, wal_key) = match error.is_empty() {
+        true => (generation, ring.wal_key()),
+        false => (state.keys.generation_of(store), state.keys.wal_key_of(store)),
+    };
+    let report = StoreReport { store_revision: store.revision, generation, wal_key, unreadable, error };
+    state.keys.stores.insert(name.clone(), report);
+}
+
+fn set_schedule(state: &mut State, at: Stamp, every_ms: u64) -> Result<(), Refusal> {
+    if (1..EVERY_MS_MIN).contains(&every_ms) {
+        return Err(Refusal::BadField {
+            field: "rotate_every".to_owned(),
+            why: "must be at least one minute".to_owned(),
+        });
+    }
+    if state.keys.schedule.map_or(0, |schedule| schedule.every_ms) != every_ms {
+        state.keys.schedule = (every_ms > 0).then_some(Schedule { every_ms, since: at });
+    }
+    Ok(())
+}
+
+/// When the schedule replaces the root key next. The first key's age is not known, and counts from the schedule's start.
+pub fn next_rotation(state: &State) -> Option<Stamp> {
+    let schedule = state.keys.schedule?;
+    let current = state.keys.ring.as_ref().and_then(|ring| ring.current(Kind::Root));
+    let created = current.filter(|key| key.generation > 0).map(|key| key.created);
+    Some(created.unwrap_or(schedule.since).plus_millis(schedule.every_ms))
+}
+
+/// Makes a restored State use the newest ring that was found, and has every store and node checked again.
+pub fn restore(state: &mut State, ring: Arc<Ring>) {
+    state.keys.generation = state.keys.generation.max(ring.generation);
+    state.keys.pending = None;
+    state.keys.nodes.clear();
+    for report in state.keys.stores.values_mut() {
+        report.generation = 0;
+    }
+    // A WAL key is retired only after its archives were deleted.
+    for (group, mut archives) in state.wal_archives.clone() {
+        archives.retain(|archive| ring.wal_keys().any(|number| number == archive.at.wal_key));
+        match archives.is_empty() {
+            true => state.wal_archives.remove(&group),
+            false => state.wal_archives.insert(group, archives),
+        };
+    }
+    state.keys.ring = Some(ring);
+}

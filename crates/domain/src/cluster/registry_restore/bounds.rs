@@ -1,0 +1,63 @@
+//! Computes how far a restore bumps each number, and checks that none comes too close to its maximum.
+
+use crate::cluster::agent_record::{Statement, StatementBody};
+use crate::cluster::registry_restore::{REVISION_BUMP_MIN, REVISIONS_PER_NODE};
+use crate::ids::Stamp;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+
+/// No number is larger after a leap: it can leap a few hundred times more, as far as any record says.
+const NUMBER_MAX: u64 = 1 << 60;
+
+/// One revision for each millisecond since the copy and some more: also a copy that is restored twice leaps over all
+/// that the first restored cluster did. What agents have seen counts from there on.
+///
+/// Refused when a record says what cannot be, or when a number would come too far.
+pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {
+    statements.iter().try_for_each(believable)?;
+    let seen = statements.iter().map(|statements| statements.revision).max().unwrap_or_default();
+    let ahead = seen.0.saturating_sub(state.revision.0);
+    let revision_bump = sum("clock", REVISION_BUMP_MIN, at.millis_since(state.clock))?;
+    let revision_bump = sum("revision", revision_bump, ahead)?;
+
+    // Each verdict has a revision of its own: at most one for what the copy has, and one for what was heard.
+    let verdicts = (state.tenants.len() + state.groups.len() + statements.len()) as u64;
+    sum("revision", sum("revision", state.revision.0, revision_bump)?, verdicts)?;
+    sum("node id", state.next_node.0, revision_bump / REVISIONS_PER_NODE)?;
+    for group in state.groups.values() {
+        sum("epoch", group.epoch.0, revision_bump)?;
+    }
+    for tenant in state.tenants.values() {
+        sum("placement number", tenant.placement.number.0, revision_bump)?;
+    }
+    for statement in statements {
+        match &statement.said {
+            StatementBody::Group(hosting) => sum("epoch", hosting.group.epoch.0, revision_bump)?,
+            StatementBody::Hosts(hosted) => {
+                sum("placement number", hosted.placement.number.0, revision_bump)?
+            }
+            StatementBody::Gone(_) => 0,
+        };
+    }
+    Ok(revision_bump)
+}
+
+fn believable(statement: &Statement) -> Result<(), Refusal> {
+    statement.check().map_err(|absurd| {
+        let (subject, agent) = (statement.said.subject(), &statement.agent);
+        Refusal::field(
+            "records",
+            format!("agent {agent}'s record of {subject} is invalid: {absurd}; leave it out"),
+        )
+    })
+}
+
+fn sum(what: &str, number: u64, revision_bump: u64) -> Result<u64, Refusal> {
+    let sum = number.checked_add(revision_bump).filter(|sum| *sum <= NUMBER_MAX);
+    sum.ok_or_else(|| {
+        let why = format!(
+            "its {what} {number} would be raised by {revision_bump}, beyond the maximum of {NUMBER_MAX}; check this machine's clock, or use an older copy"
+        );
+        Refusal::field("snapshot", why)
+    })
+}

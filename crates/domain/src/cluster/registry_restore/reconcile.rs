@@ -1,0 +1,344 @@
+//! Decides for each tenant and group between the snapshot and agents' later records. Changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::principal::agent_principal;
+use crate::cluster::agent_record::{HostedGroup, HostedTenant, Statement, StatementBody, Subject};
+use crate::cluster::registry_restore::agent_records::RecordsBySubject;
+use crate::cluster::registry_restore::conflict::ConflictCause;
+use crate::group::Group;
+use crate::ids::{Revision, TenantId};
+use crate::machine::operation::{Kind, Status as End};
+use crate::machine::state::State;
+use crate::tenant::{Status, Tenant};
+use crate::values::{Claim, Name};
+
+/// What is to become of one tenant or group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreDecision {
+    pub subject: Subject,
+    /// A tenant's slug, or the group's name.
+    pub name: String,
+    pub fate: RestoreOutcome,
+    pub clashes: Vec<ConflictCause>,
+    /// Who told of it, the newest first.
+    pub sources: Vec<(Name, Revision)>,
+}
+
+impl std::fmt::Display for RestoreDecision {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.fate.as_str())?;
+        for (agent, revision) in &self.sources {
+            write!(f, "; agent {agent} has revision {revision}")?;
+        }
+        self.clashes.iter().try_for_each(|clash| write!(f, "; {clash}"))
+    }
+}
+
+/// How it came out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RestoreOutcome {
+    /// The snapshot did not know it.
+    CameBack,
+    /// The snapshot knew it as it was before.
+    Updated,
+    /// A person must decide.
+    Fenced,
+}
+
+impl RestoreOutcome {
+    /// The word that people read.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RestoreOutcome::CameBack => "came back",
+            RestoreOutcome::Updated => "updated",
+            RestoreOutcome::Fenced => "fenced",
+        }
+    }
+}
+
+/// A verdict, and what it takes over.
+pub(super) struct PlannedMerge {
+    pub verdict: RestoreDecision,
+    pub take: NewerData,
+    /// How the operation ends that the snapshot has open for it.
+    pub end: Option<End>,
+}
+
+/// What is newer than the snapshot.
+pub(super) enum NewerData {
+    Nothing,
+    Tenant(Box<HostedTenant>),
+    Group(Box<HostedGroup>),
+}
+
+/// Ids that were used behind the snapshot and are gone again, and all verdicts: groups before tenants.
+pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
+    let records = RecordsBySubject::of(statements);
+    let groups: Vec<PlannedMerge> =
+        records.groups().filter_map(|name| group(state, &records, name)).collect();
+    let known_groups: BTreeSet<&Name> = state.groups.keys().chain(records.groups()).collect();
+
+    let mut tenants = BTreeMap::new();
+    let mut gone = Vec::new();
+    let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(records.tenants()).collect();
+    for id in ids {
+        let subject_statements = records.on(&Subject::Tenant(id.clone()));
+        if matches!(subject_statements.first().map(|s| &s.said), Some(StatementBody::Gone(_)))
+            && !state.tenants.contains_key(id)
+        {
+            gone.push(id.clone());
+        } else if let Some(draft) = tenant(state, &records, id, subject_statements, &known_groups) {
+            tenants.insert(id.clone(), draft);
+        }
+    }
+    claims(state, &mut tenants);
+    (gone, groups.into_iter().chain(tenants.into_values()).collect())
+}
+
+/// How many tenants of the snapshot nobody who should know them has told of.
+pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
+    let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
+    let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
+    let is_unsaid = |tenant: &&std::sync::Arc<Tenant>| {
+        let group = state.groups.get(&tenant.placement.group);
+        !subjects.contains(&Subject::Tenant(tenant.id.clone()))
+            && group.is_none_or(|group| !group.members.iter().any(|m| agents.contains(&m.name)))
+    };
+    state.tenants.values().filter(is_unsaid).count() as u64
+}
+
+/// The snapshot holds all that was so at its own revision. What was said before decides nothing: it may be of a node
+/// that was removed since, or of a time that an earlier restore undid.
+fn is_old(state: &State, statement: &Statement) -> bool {
+    statement.revision <= state.revision
+}
+
+fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<PlannedMerge> {
+    let subject = Subject::Group(name.clone());
+    let statements = records.on(&subject);
+    let newest = statements.first()?;
+    let StatementBody::Group(hosting) = &newest.said else {
+        return None;
+    };
+    let known = state.groups.get(name);
+    if is_old(state, newest) {
+        return None;
+    }
+    let mut clashes = Vec::new();
+    if records.is_forked(&subject) {
+        clashes.push(forked(newest));
+    }
+    // A failover or a handover explains another primary.
+    let can_change_primary = hosting.replication.is_some() || hosting.external.is_some();
+    let has_failed_over = |known: &Group| can_change_primary && hosting.group.epoch > known.epoch;
+    if let Some(known) =
+        known.filter(|known| known.primary != hosting.group.primary && !has_failed_over(known))
+    {
+        clashes.push(ConflictCause::Primary {
+            agent: newest.agent.clone(),
+            revision: newest.revision,
+            known: known.primary.clone(),
+        });
+    }
+    let principal = agent_principal(state, &hosting.group.primary);
+    let elsewhere = state.group_of_agent(&hosting.group.primary).is_some_and(|home| &home.name != name);
+    if elsewhere || state.principals.get(&principal).is_some_and(|p| p.revoked) {
+        clashes.push(ConflictCause::Revoked { agent: hosting.group.primary.clone() });
+    }
+    let take = NewerData::Group(hosting.clone());
+    Some(draft(subject, name.to_string(), known.is_some(), statements, clashes, take))
+}
+
+fn tenant(
+    state: &State,
+    records: &RecordsBySubject,
+    id: &TenantId,
+    statements: &[&Statement],
+    groups: &BTreeSet<&Name>,
+) -> Option<PlannedMerge> {
+    let subject = Subject::Tenant(id.clone());
+    let known = state.tenants.get(id).map(AsRef::as_ref);
+    let Some(newest) = statements.first() else {
+        return unheard(state, records, known?);
+    };
+    if is_old(state, newest) {
+        return None;
+    }
+    let statements: Vec<&Statement> =
+        statements.iter().copied().filter(|statements| !is_old(state, statements)).collect();
+    let statements = statements.as_slice();
+    let hosted = match (&newest.said, known) {
+        (StatementBody::Hosts(hosted), _) => hosted,
+        (_, Some(known)) => return gone(state, known, newest, statements),
+        (_, None) => return None,
+    };
+
+    let mut clashes = contradictions(known, newest, hosted, statements);
+    if records.is_forked(&subject) {
+        clashes.push(forked(newest));
+    }
+    if !groups.contains(&hosted.placement.group) {
+        clashes.push(ConflictCause::NoGroup { group: hosted.placement.group.clone() });
+    }
+    if let Some(at) = state.tombstones.get(id) {
+        clashes.push(ConflictCause::Deleted {
+            at: *at,
+            agent: newest.agent.clone(),
+            revision: newest.revision,
+        });
+    }
+    let (end, goes_on) = known.map_or((None, false), |known| end_of(state, known, hosted.status));
+    if !goes_on && !matches!(hosted.status, Status::Active | Status::Suspended) {
+        clashes.push(ConflictCause::Unfinished {
+            status: hosted.status,
+            agent: newest.agent.clone(),
+            revision: newest.revision,
+        });
+    }
+    let take = NewerData::Tenant(hosted.clone());
+    let mut draft = draft(subject, hosted.slug.to_string(), known.is_some(), statements, clashes, take);
+    draft.end = end;
+    Some(draft)
+}
+
+/// What others say of where it is, and what the snapshot has that is newer.
+fn contradictions(
+    known: Option<&Tenant>,
+    newest: &Statement,
+    hosted: &HostedTenant,
+    statements: &[&Statement],
+) -> Vec<ConflictCause> {
+    let mut clashes = Vec::new();
+    let here = &hosted.placement;
+    let two = |other: &crate::tenant::Placement, other_revision| ConflictCause::TwoHosts {
+        group: here.group.clone(),
+        number: here.number,
+        revision: newest.revision,
+        other: other.group.clone(),
+        other_number: other.number,
+        other_revision,
+    };
+    for statement in &statements[1..] {
+        if let StatementBody::Hosts(other) = &statement.said
+            && other.placement.group != here.group
+            && other.placement.number >= here.number
+        {
+            clashes.push(two(&other.placement, statement.revision));
+        }
+    }
+    let Some(known) = known else {
+        return clashes;
+    };
+    if known.placement.group != here.group && known.placement.number >= here.number {
+        clashes.push(two(&known.placement, known.modified));
+    } else if known.placement.number > here.number || known.credential.version > hosted.credential.version {
+        clashes.push(ConflictCause::Backwards { agent: newest.agent.clone(), revision: newest.revision });
+    }
+    clashes
+}
+
+/// How the operation ends that the snapshot has open, now that the tenant was heard of in this status; and whether it
+/// goes on instead.
+fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) {
+    let Some(operation) = known.operation.as_ref().and_then(|id| state.operations.get(id)) else {
+        return (None, false);
+    };
+    match (operation.kind, status) {
+        (Kind::Onboard, Status::Provisioning) | (Kind::Offboard, Status::Deleting) => (None, true),
+        // What it published is kept by the record; whichever login rests then is taken away, forwards or back.
+        (Kind::Rotate, Status::Active | Status::Suspended) => (None, true),
+        (Kind::Onboard, Status::Active | Status::Suspended) => (Some(End::Done), false),
+        (Kind::Offboard, Status::Active | Status::Suspended) => (Some(End::Undone), false),
+        _ => (Some(End::Stuck), false),
+    }
+}
+
+/// The snapshot has it, and its host heard later that it is gone. An offboarding that is open proves it by itself.
+fn gone(
+    state: &State,
+    known: &Tenant,
+    newest: &Statement,
+    statements: &[&Statement],
+) -> Option<PlannedMerge> {
+    let operation = known.operation.as_ref().and_then(|id| state.operations.get(id));
+    if operation.is_some_and(|operation| operation.kind == Kind::Offboard) {
+        return None;
+    }
+    let clash = ConflictCause::Gone { agent: newest.agent.clone(), revision: newest.revision };
+    let mut draft = untouched(known, statements, clash);
+    draft.end = operation.map(|_| End::Stuck);
+    Some(draft)
+}
+
+/// An agent is told everything in order: what it does not hold although it heard later things was not there.
+fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
+    let members = state.groups.get(&known.placement.group)?.members.iter();
+    let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
+    let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
+    let clash = ConflictCause::Unheard { agent: agent.clone(), revision };
+    let mut draft = untouched(known, &[], clash);
+    draft.end = known.operation.as_ref().map(|_| End::Stuck);
+    Some(draft)
+}
+
+/// No two tenants that may resolve hold one claim: all that want it are fenced.
+fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
+    let mut wanted: BTreeMap<Claim, BTreeSet<TenantId>> = BTreeMap::new();
+    for (id, draft) in drafts.iter() {
+        let NewerData::Tenant(hosted) = &draft.take else {
+            continue;
+        };
+        for claim in &hosted.claims {
+            wanted.entry(claim.clone()).or_default().insert(id.clone());
+        }
+    }
+    for (claim, wanting) in &mut wanted {
+        let holder = state.claims.get(claim);
+        let keeps = |id: &&TenantId| !matches!(drafts.get(*id).map(|d| &d.take), Some(NewerData::Tenant(_)));
+        wanting.extend(holder.filter(keeps).cloned());
+    }
+    for (claim, wanting) in wanted.into_iter().filter(|(_, wanting)| wanting.len() > 1) {
+        for id in &wanting {
+            for other in wanting.iter().filter(|other| *other != id) {
+                let clash = ConflictCause::Claim { claim: claim.clone(), other: other.clone() };
+                match (drafts.get_mut(id), state.tenants.get(id)) {
+                    (Some(draft), _) => {
+                        draft.verdict.fate = RestoreOutcome::Fenced;
+                        draft.verdict.clashes.push(clash);
+                    }
+                    (None, Some(known)) => {
+                        drafts.insert(id.clone(), untouched(known, &[], clash));
+                    }
+                    (None, None) => {}
+                }
+            }
+        }
+    }
+}
+
+fn forked(newest: &Statement) -> ConflictCause {
+    ConflictCause::Forked { agent: newest.agent.clone(), revision: newest.revision }
+}
+
+fn untouched(known: &Tenant, statements: &[&Statement], clash: ConflictCause) -> PlannedMerge {
+    let subject = Subject::Tenant(known.id.clone());
+    draft(subject, known.slug.to_string(), true, statements, vec![clash], NewerData::Nothing)
+}
+
+fn draft(
+    subject: Subject,
+    name: String,
+    known: bool,
+    statements: &[&Statement],
+    clashes: Vec<ConflictCause>,
+    take: NewerData,
+) -> PlannedMerge {
+    let fate = match (clashes.is_empty(), known) {
+        (false, _) => RestoreOutcome::Fenced,
+        (true, true) => RestoreOutcome::Updated,
+        (true, false) => RestoreOutcome::CameBack,
+    };
+    let sources = statements.iter().map(|s| (s.agent.clone(), s.revision)).collect();
+    PlannedMerge { verdict: RestoreDecision { subject, name, fate, clashes, sources }, take, end: None }
+}

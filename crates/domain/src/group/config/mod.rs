@@ -1,0 +1,235 @@
+//! The PostgreSQL settings that operators chose for a group, and what each member reports about them.
+//!
+//! The registry stores the desired state. Agents receive it with a heartbeat's acknowledgement, and report their
+//! [`Status`] as part of their facts.
+
+pub mod protected;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::external::features;
+use super::external::features::Feature;
+use super::policy::Maintenance;
+use super::{Group, Member, MemberStatus};
+use crate::audit;
+use crate::cluster::version;
+use crate::group::replication::{LEASE_EXPIRED_MS, Observation, Requester, Role};
+use crate::ids::Revision;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// The most settings that a group may have.
+pub const SETTINGS_MAX: usize = 100;
+
+/// The desired state of a group's instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    pub settings: BTreeMap<String, Setting>,
+    /// Of the last change to `settings`.
+    pub revision: Revision,
+    /// Of the last restart request; 0 if there was none.
+    pub restart_revision: Revision,
+    /// Who asked for that restart, for the history of the change of primary that it causes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_requester: Option<Requester>,
+    #[serde(default, skip_serializing_if = "Maintenance::is_default")]
+    pub maintenance: Maintenance,
+    /// Agents log the statements that run for longer than this. It is not a setting of PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_statement_ms: Option<u32>,
+}
+
+/// The desired value of one setting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Setting {
+    pub value: String,
+    /// When it was set. An agent tries a rejected value again only when this changes.
+    pub revision: Revision,
+}
+
+/// How far one member has applied its group's [`Config`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Status {
+    /// The `Config::revision` that `settings` describes.
+    pub revision: Revision,
+    /// The last restart request that it carried out.
+    pub restart_revision: Revision,
+    /// The group's settings, the defaults sized from memory, and any other setting that waits for a restart.
+    pub settings: BTreeMap<String, SettingStatus>,
+    /// PostgreSQL runs from program files that have been replaced since it started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub programs_replaced: bool,
+    /// A primary with standbys waits for a restart that lowers a limit, such as `max_connections`. A standby cannot run with
+    /// less than its primary, so the primary restarts first, and stays the primary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lowers_limits: bool,
+}
+
+impl Status {
+    /// Whether it uses a field that came with cluster version 10.
+    pub(crate) fn needs_version_10(&self) -> bool {
+        self.programs_replaced || self.lowers_limits
+    }
+
+    /// Removes those fields.
+    pub fn remove_version_10_fields(&mut self) {
+        (self.programs_replaced, self.lowers_limits) = (false, false);
+    }
+}
+
+/// One setting on one member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SettingStatus {
+    pub state: SettingState,
+    /// The value that PostgreSQL uses now.
+    pub running: String,
+    /// PostgreSQL's message about a rejected value.
+    pub message: String,
+}
+
+/// What became of a setting on one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingState {
+    Applied,
+    PendingRestart,
+    /// The previous value stays in effect.
+    Rejected,
+    /// `ALTER SYSTEM` set it too, and takes precedence.
+    Overridden,
+}
+
+/// Sets and removes settings. Names and values are checked before this is proposed, so that the list of protected
+/// settings can differ between releases without their states diverging.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Update {
+    pub group: Name,
+    pub set: BTreeMap<String, String>,
+    pub unset: BTreeSet<String>,
+    pub reason: String,
+}
+
+impl Update {
+    /// One line for the audit log.
+    pub(crate) fn summary(&self) -> String {
+        let reason = Some(self.reason.clone()).filter(|reason| !reason.is_empty());
+        let set = self.set.iter().map(|(name, value)| format!("set {name}={value}"));
+        let unset = self.unset.iter().map(|name| format!("unset {name}"));
+        let parts: Vec<String> = reason.into_iter().chain(set).chain(unset).collect();
+        audit::summarize(parts.into_iter())
+    }
+}
+
+/// Changes a group's settings. Setting the same value again changes nothing, unless a member has rejected it.
+pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
+    let group = state.group(&order.group)?;
+    features::require(state, &order.group, Feature::Settings, "group")?;
+    let before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
+    let revision = state.revision.next();
+    let mut config = before.clone();
+    config.settings.retain(|name, _| !order.unset.contains(name));
+    for (name, value) in order.set {
+        let is_same = config.settings.get(&name).is_some_and(|old| old.value == value);
+        if !is_same || is_rejected(group, &name) {
+            config.settings.insert(name, Setting { value, revision });
+        }
+    }
+    if config.settings.len() > SETTINGS_MAX {
+        let why = format!(
+            "group {} would have {} settings; at most {SETTINGS_MAX} are allowed",
+            order.group,
+            config.settings.len()
+        );
+        return Err(Refusal::field("set", why));
+    }
+    if config == before {
+        return Ok(Change::none());
+    }
+    config.revision = revision;
+    state.group_configs.insert(order.group.clone(), config);
+    Ok(Change::group(&order.group))
+}
+
+fn is_rejected(group: &Group, name: &str) -> bool {
+    let statuses = group.members.iter().filter_map(|m| m.facts.config.as_ref());
+    statuses
+        .filter_map(|status| status.settings.get(name))
+        .any(|setting| setting.state == SettingState::Rejected)
+}
+
+/// Asks every member to restart PostgreSQL once. An agent that is away does so when it is back.
+pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
+    features::require(state, name, Feature::Settings, "group")?;
+    // Such an agent would restart by surprise on the day that it is upgraded.
+    let mut members = state.group(name)?.members.iter();
+    if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
+        let agent = &old.name;
+        let why = format!("agent {agent} is too old to restart PostgreSQL on request; upgrade agent {agent}");
+        return Err(Refusal::field("group", why));
+    }
+    let mut config = state.group_configs.get(name).cloned().unwrap_or_default();
+    config.restart_revision = state.revision.next();
+    if state.cluster.version >= version::RELEASE_0_2 {
+        let parts = ["group restart", reason].into_iter().filter(|part| !part.is_empty());
+        config.restart_requester =
+            Some(Requester { actor: actor.to_owned(), reason: parts.collect::<Vec<_>>().join(": ") });
+    }
+    state.group_configs.insert(name.clone(), config);
+    Ok(Change::group(name))
+}
+
+/// Whether a member has yet to do the restart that a person asked for.
+pub(super) fn is_restart_requested(state: &State, group: &Group, member: &Member) -> bool {
+    let both = state.group_configs.get(&group.name).zip(member.facts.config.as_ref());
+    both.is_some_and(|(config, status)| status.restart_revision < config.restart_revision)
+}
+
+/// The member of a group with standbys that may do a requested restart now.
+pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) -> Option<&'a Name> {
+    let is_due = |member: &Member| is_restart_requested(state, group, member);
+    let next = next_due(state, group, seen, is_due)?;
+    let primary = group.primary_member().filter(|primary| is_due(primary));
+    match primary.and_then(|primary| primary.facts.config.as_ref()) {
+        // The order depends on what the primary makes of the newest settings.
+        Some(status) if status.revision < state.group_configs.get(&group.name)?.revision => None,
+        Some(status) if status.lowers_limits => Some(&group.primary),
+        _ => Some(next),
+    }
+}
+
+/// The next of the members that are due for a restart: one at a time, the primary last, and each only while the others
+/// stream. A standby whose agent does not report restarts when it is back.
+pub(super) fn next_due<'a>(
+    state: &State,
+    group: &'a Group,
+    seen: &Observation,
+    is_due: impl Fn(&Member) -> bool,
+) -> Option<&'a Name> {
+    let primary = seen.reports.get(&group.primary).filter(|r| r.role == Role::Primary)?;
+    let has_reported = |member: &Member| seen.reports.contains_key(&member.name);
+    let knows_all = seen.leader_age_ms >= LEASE_EXPIRED_MS || group.members.iter().all(has_reported);
+    if !state.is_steady(&group.name) || !knows_all {
+        return None;
+    }
+    let is_due = |member: &&Member| is_due(member);
+    let streams = |m: &&Member| {
+        let is_standby = seen.reports.get(&m.name).is_some_and(|r| r.role == Role::Standby);
+        is_standby && primary.standbys.get(&m.name).is_some_and(|s| s.streaming)
+    };
+    let quorum = state.replication_of(group).wanted_quorum().standbys;
+    let present = group.standbys().filter(|m| has_reported(m) || quorum.contains(&m.name));
+    let (streaming, others): (Vec<&Member>, Vec<&Member>) = present.partition(streams);
+    // Restarting a standby that does not stream takes nothing away, and may be what it needs.
+    let next = match others.is_empty() {
+        true => streaming.into_iter().chain(group.primary_member()).find(is_due),
+        false => others.into_iter().find(is_due),
+    };
+    next.map(|member| &member.name)
+}

@@ -1,0 +1,315 @@
+//! Encryption at rest: what agents detect, what operators attest, and which regions and tenants require it.
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::version::RELEASE_0_2;
+use crate::group::external::features::{self, Feature};
+use crate::group::{Group, Member};
+use crate::ids::{Stamp, TenantId};
+use crate::machine::command::{Description, Effect, on_fleet};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// What the resources of its audit records begin with.
+pub const RESOURCE_PREFIX: &str = "encryption/";
+
+/// Requirements and attestations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Encryption {
+    pub regions: OrdSet<Name>,
+    /// A deleted tenant stays in it, because its backups can still be restored.
+    pub tenants: OrdSet<TenantId>,
+    /// By member.
+    pub attestations: OrdMap<Name, Attestation>,
+    /// Standbys that joined a group that requires encryption, and have not been found encrypted yet.
+    pub unproven: OrdSet<Name>,
+}
+
+/// A person's statement that a member's volumes are encrypted where the agent cannot see it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Attestation {
+    pub actor: String,
+    pub at: Stamp,
+    pub evidence: String,
+}
+
+/// What an agent found out about its folders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub data: Folder,
+    pub wal: Folder,
+    pub scratch: Folder,
+}
+
+/// One folder's device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Folder {
+    pub status: Status,
+    /// The device, or why it was not checked.
+    pub detail: String,
+}
+
+/// Whether data is encrypted on disk. The worst is first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Status {
+    NotEncrypted,
+    NotChecked,
+    /// Only of a member, never of a folder.
+    Attested,
+    Encrypted,
+}
+
+/// The commands about encryption at rest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    /// Without evidence it withdraws the attestation.
+    Attest { member: Name, evidence: Option<String> },
+    /// With `force` also while data is on members that are not encrypted.
+    Require { subject: Subject, required: bool, force: bool },
+}
+
+/// What requires encryption.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Subject {
+    Region(Name),
+    Tenant(TenantId),
+}
+
+impl Encryption {
+    /// Whether it is left out of State.
+    pub fn is_empty(&self) -> bool {
+        *self == Encryption::default()
+    }
+}
+
+impl Status {
+    /// The words that operators read.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Status::NotEncrypted => "not encrypted",
+            Status::NotChecked => "not checked",
+            Status::Attested => "attested",
+            Status::Encrypted => "encrypted",
+        }
+    }
+
+    /// Whether it meets a requirement.
+    pub fn suffices(self) -> bool {
+        self >= Status::Attested
+    }
+}
+
+impl Order {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeCluster, ChangeGroup};
+        match self {
+            Order::Attest { member, evidence } => {
+                let name = if evidence.is_some() { "encryption.attest" } else { "encryption.withdraw" };
+                Description::new(RELEASE_0_2, name, on_fleet(ChangeGroup), Effect::GroupOf(member))
+                    .detail(move || evidence.clone().unwrap_or_default())
+            }
+            Order::Require { subject, required, force } => {
+                let name = if *required { "encryption.require" } else { "encryption.waive" };
+                let effect = match subject {
+                    Subject::Tenant(id) => Effect::Tenant(id),
+                    Subject::Region(region) => Effect::Region(region),
+                };
+                Description::new(RELEASE_0_2, name, on_fleet(ChangeCluster), effect)
+                    .detail(move || if *required && *force { "forced" } else { "" }.to_owned())
+            }
+        }
+    }
+}
+
+/// That of a member's worst folder, unless it is attested.
+pub fn status(state: &State, member: &Member) -> Status {
+    // The folders of an external group's agent say nothing about the provider's disks.
+    let report = member.facts.encryption.as_ref();
+    let report = report.filter(|_| member.facts.external.is_none());
+    let detected =
+        report.map_or(Status::NotChecked, |r| r.data.status.min(r.wal.status).min(r.scratch.status));
+    match state.encryption.attestations.contains_key(&member.name) {
+        true => detected.max(Status::Attested),
+        false => detected,
+    }
+}
+
+/// Whether a tenant requires it, itself or by its home region.
+pub fn is_required_by(state: &State, tenant: &Tenant) -> bool {
+    state.encryption.tenants.contains(&tenant.id) || is_required_at_home(state, &tenant.regions)
+}
+
+/// Whether the first of a tenant's regions requires it.
+pub(crate) fn is_required_at_home(state: &State, regions: &[Name]) -> bool {
+    regions.first().is_some_and(|home| state.encryption.regions.contains(home))
+}
+
+/// Whether a group must be encrypted: for one of its members' regions, or for a tenant that it holds or is receiving.
+pub fn is_required_of(state: &State, group: &Group) -> bool {
+    if state.encryption.regions.is_empty() && state.encryption.tenants.is_empty() {
+        return false;
+    }
+    let placed = state.placed.get(&group.name).into_iter().flatten();
+    let moving = state.open_operations().map(|operation| &operation.tenant);
+    let moving = moving.filter(|id| crate::relocation::move_tenant::involves(state, id, &group.name));
+    let mut tenants = placed.chain(moving).filter_map(|id| state.tenants.get(id));
+    is_in_requiring_region(state, group) || tenants.any(|tenant| is_required_by(state, tenant))
+}
+
+fn is_in_requiring_region(state: &State, group: &Group) -> bool {
+    let members = state.replication.get(&group.name).into_iter().flat_map(|r| r.regions.values());
+    let mut regions = std::iter::once(&group.region).chain(members);
+    regions.any(|region| state.encryption.regions.contains(region))
+}
+
+/// Why a group may not receive data, if the data or one of the group's regions requires encryption.
+pub(crate) fn obstacle(state: &State, group: &Group, data_requires: bool) -> Option<String> {
+    if !data_requires && !is_in_requiring_region(state, group) {
+        return None;
+    }
+    let gap = gap(state, group)?;
+    let why = format!("encryption at rest is required, but in group {} {gap}", group.name);
+    Some(match features::lacks(state, &group.name, Feature::EncryptionAtRest) {
+        true => format!("{why} (its disks are the provider's; see `reeve encryption attest --help`)"),
+        false => why,
+    })
+}
+
+/// Names the members that are neither encrypted nor attested.
+fn gap(state: &State, group: &Group) -> Option<String> {
+    let members = group.members.iter().map(|member| (&member.name, status(state, member)));
+    let lacking = members.filter(|(_, status)| !status.suffices());
+    let lacking: Vec<String> =
+        lacking.map(|(name, status)| format!("{name} is {}", status.as_str())).collect();
+    (!lacking.is_empty()).then(|| lacking.join(", "))
+}
+
+/// What is wrong with a group that has tenants and does not meet a requirement.
+pub fn violation(state: &State, group: &Group) -> Option<String> {
+    if state.databases_in(&group.name) == 0 || !is_required_of(state, group) {
+        return None;
+    }
+    gap(state, group)
+}
+
+/// Whether the other members must refuse this standby, so that it gets no copy of the data.
+pub fn is_held_back(state: &State, group: &Group, member: &Name) -> bool {
+    state.encryption.unproven.contains(member) && is_required_of(state, group)
+}
+
+/// An agent has joined with a token. It may be on another host than before, so its attestation is void.
+pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
+    state.encryption.attestations.remove(agent);
+    if !is_new_standby {
+        return;
+    }
+    match state.group_of_agent(agent).is_some_and(|group| is_required_of(state, group)) {
+        true => state.encryption.unproven.insert(agent.clone()),
+        false => state.encryption.unproven.remove(agent),
+    };
+}
+
+/// Lets in the new standbys that are encrypted or need not be. They are never held back again: cutting off a standby
+/// that has the data protects nothing.
+pub(crate) fn admit_standbys(state: &mut State) {
+    for name in state.encryption.unproven.clone() {
+        let must_wait = state.group_of_agent(&name).is_some_and(|group| {
+            let mut own = group.standbys().filter(|member| member.name == name);
+            own.any(|member| !status(state, member).suffices()) && is_required_of(state, group)
+        });
+        if !must_wait {
+            state.encryption.unproven.remove(&name);
+        }
+    }
+}
+
+pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {
+    let before = state.encryption.clone();
+    admit_standbys(state);
+    let change = match order {
+        Order::Attest { member, evidence } => attest(state, at, actor, member, evidence)?,
+        Order::Require { subject, required, force } => require(state, subject, required, force)?,
+    };
+    admit_standbys(state);
+    Ok(if state.encryption == before { Change::none() } else { change })
+}
+
+fn attest(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    member: Name,
+    evidence: Option<String>,
+) -> Result<Change, Refusal> {
+    if state.group_of_agent(&member).is_none() {
+        let why = format!("no group has a member {member}; `reeve encryption status` lists them");
+        return Err(Refusal::field("member", why));
+    }
+    let change = Change::of(format!("{RESOURCE_PREFIX}member/{member}"));
+    match evidence {
+        Some(evidence) => {
+            let actor = actor.to_owned();
+            state.encryption.attestations.insert(member, Attestation { actor, at, evidence })
+        }
+        None => state.encryption.attestations.remove(&member),
+    };
+    Ok(change)
+}
+
+fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> Result<Change, Refusal> {
+    let mut next = state.clone();
+    let (field, change) = match &subject {
+        Subject::Region(region) => {
+            if !state.regions.contains_key(region) {
+                return Err(Refusal::RegionUnknown(region.clone()));
+            }
+            set(&mut next.encryption.regions, region, required);
+            ("region", Change::of(format!("{RESOURCE_PREFIX}region/{region}")))
+        }
+        Subject::Tenant(id) => {
+            crate::backup::deleted::slug_of(state, id)?;
+            set(&mut next.encryption.tenants, id, required);
+            let change =
+                Change { tenant: Some(id.clone()), ..Change::of(format!("{RESOURCE_PREFIX}tenant/{id}")) };
+            ("tenant", change)
+        }
+    };
+    if required && !force {
+        // With only this requirement, so that another one's violation does not refuse it.
+        let mut alone = next.clone();
+        (alone.encryption.regions, alone.encryption.tenants) = match subject {
+            Subject::Region(region) => (OrdSet::unit(region), OrdSet::new()),
+            Subject::Tenant(id) => (OrdSet::new(), OrdSet::unit(id)),
+        };
+        let is_affected = |group: &&Group| {
+            let mut open = alone.open_operations();
+            let has_data = alone.databases_in(&group.name) > 0
+                || open.any(|o| crate::relocation::move_tenant::involves(&alone, &o.tenant, &group.name));
+            has_data && is_required_of(&alone, group)
+        };
+        let mut groups = alone.groups.values().filter(is_affected);
+        if let Some(why) = groups.find_map(|group| obstacle(&alone, group, true)) {
+            let fix = "attest those members, move the data, or force the requirement and then move the data";
+            return Err(Refusal::field(field, format!("{why}; {fix}")));
+        }
+    }
+    state.encryption = next.encryption;
+    Ok(change)
+}
+
+fn set<T: Ord + Clone>(set: &mut OrdSet<T>, value: &T, is_in: bool) {
+    match is_in {
+        true => set.insert(value.clone()),
+        false => set.remove(value),
+    };
+}

@@ -1,0 +1,298 @@
+//! What works on an external group, given its account's capabilities. Joining, refusals, displays and the compliance
+//! report all read this table.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::group::Group;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::relocation::move_tenant;
+use crate::schema::Channel;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Something that every own group can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    Tenants,
+    IsolationChecks,
+    Backups,
+    ForcedRowSecurity,
+    Moves,
+    OnlineMovesOut,
+    OnlineMovesIn,
+    ChangeStreams,
+    PersonalLogins,
+    StatementLogging,
+    BlockingQuotas,
+    LargeObjects,
+    UntrustedExtensions,
+    Allowlists,
+    AuditedTables,
+    AuditLog,
+    Failover,
+    PointInTimeRestore,
+    Settings,
+    Disks,
+    EncryptionAtRest,
+    IntegrityChecks,
+}
+
+/// How well a feature works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    Works,
+    Limited,
+    Unavailable,
+    /// Reeve neither does nor checks it.
+    Providers,
+}
+
+/// One row of the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeatureSupport {
+    pub feature: Feature,
+    pub level: Level,
+    /// What is missing, and what to do instead. Empty if it works.
+    pub reason: String,
+}
+
+/// Every feature on an external server whose account has these capabilities.
+pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
+    let has = |name: &str| capabilities.contains(name);
+    Feature::ALL.map(|feature| feature.support(&has)).into()
+}
+
+/// The table of a group. It is empty for an own group, and lacks what depends on capabilities until they are measured.
+pub fn of_group(state: &State, group: &Group) -> Vec<FeatureSupport> {
+    let rows = Feature::ALL.into_iter();
+    rows.filter_map(|feature| row(state, &group.name, feature)).collect()
+}
+
+/// Whether a feature is known not to work on a group.
+pub fn lacks(state: &State, group: &Name, feature: Feature) -> bool {
+    row(state, group, feature).is_some_and(|row| !row.level.is_usable())
+}
+
+/// Why a feature does not work on a group.
+pub fn obstacle(state: &State, group: &Name, feature: Feature) -> Option<String> {
+    let FeatureSupport { level, reason, .. } = row(state, group, feature)?;
+    let why = format!("Reeve does not offer {feature} on the external group {group}: {reason}");
+    (!level.is_usable()).then_some(why)
+}
+
+/// Refuses the request's `field` if a feature does not work on a group.
+pub fn require(state: &State, group: &Name, feature: Feature, field: &str) -> Result<(), Refusal> {
+    obstacle(state, group, feature).map_or(Ok(()), |why| Err(Refusal::field(field, why)))
+}
+
+/// The same for the group that a tenant is on, and the one that it is moving to.
+pub(crate) fn require_for(
+    state: &State,
+    tenant: &Tenant,
+    feature: Feature,
+    field: &str,
+) -> Result<(), Refusal> {
+    let mut groups = state
+        .groups
+        .keys()
+        .filter(|group| **group == tenant.placement.group || move_tenant::involves(state, &tenant.id, group));
+    groups.try_for_each(|group| require(state, group, feature, field))
+}
+
+/// What the tenants of a channel need because of its options.
+pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + use<> {
+    let audits = channel.options().is_some_and(|options| !options.audited_tables.is_empty());
+    let needs = [(Feature::AuditedTables, audits), (Feature::LargeObjects, channel.large_objects)];
+    needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
+}
+
+/// An agent that cannot reach its server has measured nothing. That must not read as a lack of rights.
+fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
+    if !state.is_external(group) {
+        return None;
+    }
+    let server = state.external_server(state.groups.get(group)?);
+    let measured = server.filter(|server| {
+        !server.capabilities.is_empty() || (server.problem.is_empty() && !server.account.is_empty())
+    });
+    match measured {
+        Some(server) => Some(feature.support(&|name| server.capabilities.contains(name))),
+        None => Some(feature.support(&|_| false)).filter(|row| *row == feature.support(&|_| true)),
+    }
+}
+
+impl Feature {
+    pub const ALL: [Feature; 22] = [
+        Feature::Tenants,
+        Feature::IsolationChecks,
+        Feature::Backups,
+        Feature::ForcedRowSecurity,
+        Feature::Moves,
+        Feature::OnlineMovesOut,
+        Feature::OnlineMovesIn,
+        Feature::ChangeStreams,
+        Feature::PersonalLogins,
+        Feature::StatementLogging,
+        Feature::BlockingQuotas,
+        Feature::LargeObjects,
+        Feature::UntrustedExtensions,
+        Feature::Allowlists,
+        Feature::AuditedTables,
+        Feature::AuditLog,
+        Feature::Failover,
+        Feature::PointInTimeRestore,
+        Feature::Settings,
+        Feature::Disks,
+        Feature::EncryptionAtRest,
+        Feature::IntegrityChecks,
+    ];
+
+    /// Its name in the API, which must not change.
+    pub fn name(self) -> &'static str {
+        self.names().0
+    }
+
+    fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Feature::Tenants => ("tenants", "tenants, rollouts and rotation"),
+            Feature::IsolationChecks => ("isolation_checks", "isolation checks"),
+            Feature::Backups => ("backups", "backups and exports"),
+            Feature::ForcedRowSecurity => ("forced_row_security", "dumps with forced row-level security"),
+            Feature::Moves => ("moves", "moves"),
+            Feature::OnlineMovesOut => ("online_moves_out", "online moves away"),
+            Feature::OnlineMovesIn => ("online_moves_in", "online moves and imports in"),
+            Feature::ChangeStreams => ("change_streams", "change streams"),
+            Feature::PersonalLogins => ("personal_logins", "personal logins"),
+            Feature::StatementLogging => ("statement_logging", "logging of personal logins"),
+            Feature::BlockingQuotas => ("blocking_quotas", "quotas that block growth"),
+            Feature::LargeObjects => ("large_objects", "large objects"),
+            Feature::UntrustedExtensions => ("untrusted_extensions", "untrusted extensions"),
+            Feature::Allowlists => ("allowlists", "allowlists"),
+            Feature::AuditedTables => ("audited_tables", "audited tables"),
+            Feature::AuditLog => ("audit_log", "records from PostgreSQL's log"),
+            Feature::Failover => ("failover", "standbys and failover"),
+            Feature::PointInTimeRestore => ("point_in_time_restore", "point-in-time restore"),
+            Feature::Settings => ("settings", "settings and restarts"),
+            Feature::Disks => ("disks", "disk monitoring"),
+            Feature::EncryptionAtRest => ("encryption_at_rest", "checks of encryption at rest"),
+            Feature::IntegrityChecks => ("integrity_checks", "integrity checks"),
+        }
+    }
+
+    fn support(self, has: &dyn Fn(&str) -> bool) -> FeatureSupport {
+        use Level::{Limited, Providers, Unavailable, Works};
+        let (level, reason) = match self {
+            Feature::Moves if !has("pg_dump") => (
+                Limited,
+                "tenants can move in, but not away until the agent has a pg_dump that fits the server",
+            ),
+            Feature::Backups if !has("pg_dump") => (
+                Unavailable,
+                "the agent has no pg_dump that fits the server; install PostgreSQL's client programs of the \
+                 server's version on its host, and restart it",
+            ),
+            Feature::ForcedRowSecurity if !has("bypass_rls") => (
+                Unavailable,
+                "a tenant with FORCE ROW LEVEL SECURITY on a table can be dumped or loaded only by an account with \
+                 BYPASSRLS, or by a superuser on PostgreSQL 15",
+            ),
+            Feature::ChangeStreams | Feature::OnlineMovesOut if !has("replication") => (
+                Unavailable,
+                "logical decoding is not allowed; set wal_level = logical, and give the account REPLICATION or the provider's role for that",
+            ),
+            Feature::OnlineMovesIn if !has("replication_role") => (
+                Unavailable,
+                "the account may not let a login set session_replication_role, so triggers would fire twice",
+            ),
+            Feature::PersonalLogins if !has("event_triggers") => {
+                (Limited, "without event triggers, only privileges keep a read-only login from writing")
+            }
+            Feature::StatementLogging if !has("log_settings") => (
+                Unavailable,
+                "the account may not set log_statement, log_min_error_statement and pgaudit.log",
+            ),
+            Feature::BlockingQuotas if !has("event_triggers") => (
+                Unavailable,
+                "they need event triggers, which only a superuser can create; use a quota that warns",
+            ),
+            Feature::LargeObjects if !has("built_in_privileges") => (
+                Unavailable,
+                "only a superuser can grant their functions; use a channel without --large-objects",
+            ),
+            Feature::UntrustedExtensions if !has("untrusted_extensions") => (
+                Limited,
+                "the account is not a superuser, so the provider decides which extensions it may create",
+            ),
+            Feature::Tenants
+            | Feature::Backups
+            | Feature::ForcedRowSecurity
+            | Feature::OnlineMovesOut
+            | Feature::OnlineMovesIn
+            | Feature::PersonalLogins
+            | Feature::BlockingQuotas
+            | Feature::LargeObjects
+            | Feature::UntrustedExtensions => (Works, ""),
+            Feature::IsolationChecks => (Limited, "the server's HBA rules and files are not checked"),
+            Feature::Moves => {
+                (Limited, "an offline move away stops the tenant's reads as well as its writes")
+            }
+            Feature::ChangeStreams => {
+                (Limited, "schema changes are found by polling, and the provider's failover may cause a gap")
+            }
+            Feature::StatementLogging => {
+                (Limited, "their statements go to the provider's log, and not to Reeve's audit store")
+            }
+            Feature::Allowlists => (
+                Unavailable,
+                "they need pg_hba.conf; limit addresses with the provider's firewall, or use an own group",
+            ),
+            Feature::AuditedTables => (
+                Unavailable,
+                "their records come from the server's log, which Reeve cannot read; use an own group",
+            ),
+            Feature::AuditLog => (Providers, "the provider keeps the server's log"),
+            Feature::Failover => (Providers, "the provider replicates the server and fails it over"),
+            Feature::PointInTimeRestore => (
+                Providers,
+                "the provider keeps the WAL; restore a backup, or import the tenant from the provider's \
+                 point-in-time copy",
+            ),
+            Feature::Settings => (Providers, "the provider configures, updates and restarts the server"),
+            Feature::Disks => (Providers, "the provider measures the server's disks"),
+            Feature::EncryptionAtRest => (
+                Providers,
+                "the disks are the provider's; if they are encrypted, record that with `reeve encryption attest`",
+            ),
+            Feature::IntegrityChecks => {
+                (Providers, "page checksums and amcheck are the provider's to verify")
+            }
+        };
+        FeatureSupport { feature: self, level, reason: reason.to_owned() }
+    }
+}
+
+impl Level {
+    /// Whether Reeve accepts requests for the feature.
+    pub fn is_usable(self) -> bool {
+        matches!(self, Level::Works | Level::Limited)
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.names().1)
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Level::Works => "works",
+            Level::Limited => "limited",
+            Level::Unavailable => "unavailable",
+            Level::Providers => "the provider's",
+        })
+    }
+}

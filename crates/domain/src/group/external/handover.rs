@@ -1,0 +1,225 @@
+//! Hands an external group from its acting agent to a spare agent.
+//!
+//! No lease is waited for: the new acting agent takes the group's lock on the server with its higher epoch, and that
+//! stops the former one. Admission is stored in the server, so tenants keep resolving.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::ExternalGroup;
+use crate::group::replication::commands::{Action, Manage};
+use crate::group::replication::{AUTOMATIC, Cause, HISTORY_MAX, Lsn, Promotion, Requester, Role, Transition};
+use crate::group::{Group, Member, MemberStatus, external};
+use crate::ids::Stamp;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// How long a spare agent must have been able to act while the acting agent was not. When a server comes back, its
+/// agents notice at different times.
+pub const GRACE_MS: u64 = 5_000;
+/// The least time between two handovers from agents that could not use the server. Each makes clients replace their pools.
+pub const REPEAT_MS: u64 = 30_000;
+
+/// The role in an agent's latest report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReportedRole {
+    pub role: Role,
+    /// For how long it has reported this role without a gap.
+    pub for_ms: u64,
+}
+
+/// Of the agents that report to the registry's leader.
+pub type Roles = BTreeMap<Name, ReportedRole>;
+
+/// The handover that is due, if any.
+pub fn plan(state: &State, group: &Group, roles: &Roles, now: Stamp) -> Option<Transition> {
+    let last = state.external_groups.get(&group.name)?.history.last();
+    let has_been = |name: &Name, role| {
+        let reported = roles.get(name);
+        reported.is_some_and(|reported| reported.role == role && reported.for_ms >= GRACE_MS)
+    };
+    let acting = group.primary_member()?;
+    let is_silent = state.is_silent(&acting.name);
+    let has_never_started = acting.status == MemberStatus::Joining && !roles.contains_key(&acting.name);
+    let is_too_soon = last
+        .is_some_and(|last| last.cause == Cause::PrimaryStopped && now.millis_since(last.ended) < REPEAT_MS);
+    let cause = if is_silent || has_never_started {
+        Cause::PrimaryLost
+    } else if has_been(&acting.name, Role::Stopped) && !is_too_soon {
+        Cause::PrimaryStopped
+    } else {
+        return None;
+    };
+    let mut spares = able_spares(state, group, roles).into_iter();
+    let to = spares.find(|name| is_silent || has_been(name, Role::Standby))?;
+    Some(Transition::HandOver { to: to.clone(), cause })
+}
+
+/// The spare agents that could take over now, the highest priority first.
+pub fn able_spares<'a>(state: &State, group: &'a Group, roles: &Roles) -> Vec<&'a Name> {
+    let spares = group.standbys();
+    let able = spares.filter(|spare| obstacle(state, group, spare, roles).is_none());
+    let mut able: Vec<&Name> = able.map(|spare| &spare.name).collect();
+    able.sort_by_key(|name| Reverse(group.priority_of(name)));
+    able
+}
+
+/// Why a spare agent cannot take over now. The text continues a sentence that begins with its name.
+pub fn obstacle(state: &State, group: &Group, spare: &Member, roles: &Roles) -> Option<String> {
+    stored_obstacle(state, group, spare).or_else(|| match roles.get(&spare.name).map(|seen| seen.role) {
+        Some(Role::Standby) => None,
+        Some(Role::Primary) => Some("has not stopped acting yet".to_owned()),
+        Some(_) => Some("cannot use the server".to_owned()),
+        None => Some("does not report".to_owned()),
+    })
+}
+
+/// The same, as far as State shows it.
+pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<String> {
+    let external = state.external_groups.get(&group.name)?;
+    let acting_ca = external.member_cas.get(&group.primary);
+    let (wanted, found) = (&external.system_identifier, &spare.facts.system_identifier);
+    let problem = spare.facts.external.as_ref().map_or("", |server| &server.problem);
+    Some(match spare.status {
+        MemberStatus::Joining => "has not reported yet".to_owned(),
+        _ if state.is_silent(&spare.name) => "sends no heartbeats".to_owned(),
+        MemberStatus::Down if problem.is_empty() => "cannot use the server".to_owned(),
+        MemberStatus::Down => format!("cannot use the server: {problem}"),
+        _ if !wanted.is_empty() && found != wanted => {
+            format!(
+                "reaches another server: its system identifier is {found:?}, and the group's is {wanted:?}"
+            )
+        }
+        _ if acting_ca.is_some() && external.member_cas.get(&spare.name) != acting_ca => format!(
+            "trusts another CA than the acting agent {}; give both the same certificates in external.ca_file",
+            group.primary
+        ),
+        _ if !group.is_promotable(&spare.name) => {
+            "has priority 0; change that with `reeve group set-member`".to_owned()
+        }
+        MemberStatus::Ready => return None,
+    })
+}
+
+/// The spare agent that a switchover goes to: the named one, or the best.
+pub fn switchover_target(
+    state: &State,
+    group: &Group,
+    roles: &Roles,
+    named: Option<&Name>,
+) -> Result<Name, Refusal> {
+    let candidates = match named {
+        Some(named) => vec![spare(group, "to", named)?],
+        None => group.standbys().collect(),
+    };
+    let mut able = able_spares(state, group, roles).into_iter();
+    if let Some(target) = able.find(|name| named.is_none_or(|named| named == *name)) {
+        return Ok(target.clone());
+    }
+    let reason = |spare: &Member| Some(format!("{} {}", spare.name, obstacle(state, group, spare, roles)?));
+    let reasons: Vec<String> = candidates.into_iter().filter_map(reason).collect();
+    let why = match reasons.is_empty() {
+        true => {
+            format!("group {} has no spare agent; invite a second agent for this group first", group.name)
+        }
+        false => reasons.join("; "),
+    };
+    Err(Refusal::field("to", why))
+}
+
+/// Commits a handover that [`plan`] has returned.
+pub(crate) fn advance(
+    state: &mut State,
+    at: Stamp,
+    group: &Name,
+    to: &Name,
+    cause: Cause,
+) -> Result<Change, Refusal> {
+    let requester = Requester { actor: AUTOMATIC.to_owned(), reason: automatic_reason(cause).to_owned() };
+    hand_over(state, at, group, to, cause, requester)
+}
+
+pub(crate) fn automatic_reason(cause: Cause) -> &'static str {
+    match cause {
+        Cause::PrimaryStopped => "the acting agent could not use the server",
+        _ => "the acting agent was silent",
+    }
+}
+
+/// Carries out an operator's command on an external group.
+pub(crate) fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
+    let name = &order.group;
+    match &order.action {
+        Action::Switchover { target } => {
+            let requester = Requester { actor: actor.to_owned(), reason: order.reason.clone() };
+            hand_over(state, at, name, target, Cause::Switchover, requester)
+        }
+        Action::RemoveMember(member) => {
+            let (mut group, mut external) = parts(state, name)?;
+            spare(&group, "member", member)?;
+            group.members.retain(|other| other.name != *member);
+            external.member_cas.remove(member);
+            Ok(external::store(state, at, group, external))
+        }
+        _ => {
+            let why = format!(
+                "group {name} is external: its replication and failover are the provider's. \
+                 `reeve group switchover {name}` hands it to a spare agent"
+            );
+            Err(Refusal::field("group", why))
+        }
+    }
+}
+
+fn hand_over(
+    state: &mut State,
+    at: Stamp,
+    name: &Name,
+    to: &Name,
+    cause: Cause,
+    requester: Requester,
+) -> Result<Change, Refusal> {
+    let (mut group, mut external) = parts(state, name)?;
+    let target = spare(&group, "to", to)?;
+    if let Some(why) = stored_obstacle(state, &group, target) {
+        return Err(Refusal::field("to", format!("{to} {why}")));
+    }
+    if !external.follow(&target.facts) {
+        external.agent_epochs += 1;
+    }
+    group.epoch = group.epoch.next();
+    external.history.push(Promotion {
+        epoch: group.epoch,
+        cause,
+        from: std::mem::replace(&mut group.primary, to.clone()),
+        to: to.clone(),
+        position: Lsn(0),
+        // `None` would mean that it was abandoned.
+        timeline: Some(0),
+        began: at,
+        ended: at,
+        requester: Some(requester),
+    });
+    let excess = external.history.len().saturating_sub(HISTORY_MAX);
+    external.history.drain(..excess);
+    Ok(external::store(state, at, group, external))
+}
+
+fn parts(state: &State, name: &Name) -> Result<(Group, ExternalGroup), Refusal> {
+    let group = state.group(name)?.clone();
+    match state.external_groups.get(name) {
+        Some(external) => Ok((group, external.clone())),
+        None => Err(Refusal::field("group", format!("group {name} is not external"))),
+    }
+}
+
+fn spare<'a>(group: &'a Group, field: &str, name: &Name) -> Result<&'a Member, Refusal> {
+    group.standbys().find(|spare| spare.name == *name).ok_or_else(|| {
+        let why = match *name == group.primary {
+            true => format!("{name} is the acting agent of group {}", group.name),
+            false => format!("{name} is not a member of group {}", group.name),
+        };
+        Refusal::field(field, why)
+    })
+}

@@ -1,0 +1,287 @@
+//! External groups: a provider runs the server, and the group's members are the agents that manage it.
+//!
+//! `Group::primary` is the acting agent, and the other members are spare agents. Such a group has no replication state.
+
+pub mod features;
+pub mod handover;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Endpoint, Facts, Group, MemberStatus, ReportMember};
+use crate::digest::{self, Hash};
+use crate::group::replication::{MEMBERS_MAX, Promotion};
+use crate::ids::Stamp;
+use crate::machine::operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// The largest bundle of a provider's CA certificates.
+pub const CA_BYTES_MAX: usize = 256 << 10;
+const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_END: &str = "-----END CERTIFICATE-----";
+const PEM_COLUMNS: usize = 64;
+
+/// What an agent has measured on an external server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalServer {
+    /// Set only in a report that changes it. State holds it once for the group: see [`State::external_ca`].
+    pub server_ca_pem: String,
+    /// The provider's reader endpoint in each network, while it works.
+    pub readers: Vec<Endpoint>,
+    pub capabilities: BTreeSet<String>,
+    pub account: String,
+    /// Empty if it is not recognised.
+    pub provider: String,
+    /// Changes when the server restarts or fails over. Empty: not known.
+    pub incarnation: String,
+    /// Why the agent cannot use the server. Empty while it can.
+    pub problem: String,
+}
+
+/// What State holds for an external group, in addition to its [`Group`]. Each change of it also changes `Group::modified`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalGroup {
+    /// Marks the cluster's objects on the server. A restore gives the cluster a new id, and leaves this one.
+    pub cluster_id: String,
+    /// The last one that an acting agent reported while it could use the server.
+    pub system_identifier: String,
+    /// Likewise.
+    pub incarnation: String,
+    /// The acting agent's. `None` until it has reported one.
+    pub ca: Option<Arc<ProviderCa>>,
+    /// The hash of the CA that each agent trusts.
+    pub member_cas: BTreeMap<Name, Hash>,
+    /// The last handovers, oldest first.
+    pub history: Vec<Promotion>,
+    /// How many of the group's epochs changed only the acting agent. Resolutions leave them out, because clients abort
+    /// their transactions in a new epoch.
+    pub agent_epochs: u64,
+}
+
+/// The roots of an external server's certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProviderCa {
+    /// Of the text.
+    pub sha256: Hash,
+    pub pem: String,
+}
+
+impl ProviderCa {
+    /// Keeps only the certificates of a PEM file, in a fixed order and layout. So two files with the same certificates
+    /// are equal, and a key in the file never reaches a client.
+    pub fn parse(text: &str) -> Result<ProviderCa, String> {
+        let mut certificates = BTreeSet::new();
+        for block in text.split(PEM_BEGIN).skip(1) {
+            let body = block.split_once(PEM_END).map_or("", |(body, _)| body);
+            let body: Vec<u8> = body.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
+            let digits = body.strip_suffix(b"==").or(body.strip_suffix(b"="));
+            let is_digit = |b: &u8| b.is_ascii_alphanumeric() || b"+/".contains(b);
+            if body.is_empty()
+                || !body.len().is_multiple_of(4)
+                || !digits.unwrap_or(&body).iter().all(is_digit)
+            {
+                return Err("has a damaged certificate".to_owned());
+            }
+            certificates.insert(body);
+        }
+        if certificates.is_empty() {
+            return Err("has no certificate in PEM format".to_owned());
+        }
+        let mut pem = String::new();
+        for body in certificates {
+            let lines: Vec<_> = body.chunks(PEM_COLUMNS).map(String::from_utf8_lossy).collect();
+            pem.push_str(&format!("{PEM_BEGIN}\n{}\n{PEM_END}\n", lines.join("\n")));
+        }
+        match pem.len() {
+            ..=CA_BYTES_MAX => Ok(ProviderCa::of(pem)),
+            bytes => Err(format!(
+                "has {bytes} bytes, and at most {CA_BYTES_MAX} are allowed; use the provider's bundle for one region"
+            )),
+        }
+    }
+
+    fn of(pem: String) -> ProviderCa {
+        let sha256 = digest::of_bytes(&[pem.as_bytes()]);
+        ProviderCa { sha256, pem }
+    }
+}
+
+impl State {
+    /// Whether a provider runs this group's server.
+    pub fn is_external(&self, group: &Name) -> bool {
+        self.external_groups.contains_key(group)
+    }
+
+    /// An external group's server, once its acting agent has reported.
+    pub fn external_server<'a>(&self, group: &'a Group) -> Option<&'a ExternalServer> {
+        let server = group.primary_member()?.facts.external.as_ref();
+        server.filter(|_| self.is_external(&group.name))
+    }
+
+    /// The CA of an external group's server, once its acting agent has reported it.
+    pub fn external_ca(&self, group: &Name) -> Option<&Arc<ProviderCa>> {
+        self.external_groups.get(group)?.ca.as_ref()
+    }
+
+    /// Whether the acting agent of an external group has reported that it cannot use the server.
+    pub fn is_server_unusable(&self, group: &Name) -> bool {
+        let acting = || self.groups.get(group)?.primary_member();
+        self.is_external(group) && acting().is_some_and(|member| member.status == MemberStatus::Down)
+    }
+}
+
+/// Refuses an agent of the other kind than its group. A group that does not exist yet has no kind.
+pub fn check_kind(state: &State, group: &Name, is_external: bool) -> Result<(), Refusal> {
+    if !state.groups.contains_key(group) || state.is_external(group) == is_external {
+        return Ok(());
+    }
+    let why = match is_external {
+        true => format!(
+            "group {group} runs its own PostgreSQL, so an agent for an external server cannot be part of it; \
+             choose another group name"
+        ),
+        false => format!(
+            "group {group} is external, so an agent that runs its own PostgreSQL cannot be part of it; \
+             invite and configure the agent as an external one, or choose another group name"
+        ),
+    };
+    Err(Refusal::field("external", why))
+}
+
+/// Refuses an agent of the other kind than its join token.
+pub(crate) fn check_token(is_external_token: bool, is_external_agent: bool) -> Result<(), Refusal> {
+    let why = match (is_external_token, is_external_agent) {
+        (true, false) => {
+            "the token is for an external group, and this agent runs its own PostgreSQL; \
+             set postgres.mode = \"external\", or create a token without --external"
+        }
+        (false, true) => {
+            "this agent manages an external server, and the token is for a group that runs its own PostgreSQL; \
+             create a token with --external"
+        }
+        _ => return Ok(()),
+    };
+    Err(Refusal::field("external", why))
+}
+
+/// Whether one more agent, in this region, may join an external group.
+pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
+    let name = &group.name;
+    if group.members.len() >= MEMBERS_MAX {
+        let why = format!("group {name} already has {MEMBERS_MAX} agents; remove one first");
+        return Err(Refusal::field("group", why));
+    }
+    if *region != group.region {
+        let why = format!(
+            "group {name} is in region {}, and its agents must be too, because tenants' data passes through them",
+            group.region
+        );
+        return Err(Refusal::field("region", why));
+    }
+    Ok(())
+}
+
+/// Makes a new group external. All external groups use one cluster id, so that no two of them claim the same server.
+pub(super) fn create(state: &mut State, group: &Name) {
+    let first = state.external_groups.values().next();
+    let external = ExternalGroup {
+        cluster_id: first.map_or(&state.cluster.id, |first| &first.cluster_id).clone(),
+        ..ExternalGroup::default()
+    };
+    state.external_groups.insert(group.clone(), external);
+}
+
+/// Whether an agent's report need not carry this CA, because State has it.
+pub fn has_ca(state: &State, group: &Group, agent: &Name, ca: &ProviderCa) -> bool {
+    state.external_groups.get(&group.name).is_some_and(|external| {
+        let is_published = external.ca.as_ref().is_some_and(|own| own.sha256 == ca.sha256);
+        external.member_cas.get(agent) == Some(&ca.sha256) && (is_published || *agent != group.primary)
+    })
+}
+
+/// Stores an agent's facts. The acting agent's new CA or incarnation begins a new epoch, so that clients replace their pools.
+pub(super) fn report(
+    state: &mut State,
+    at: Stamp,
+    before: &Group,
+    external_before: &ExternalGroup,
+    order: ReportMember,
+) -> Change {
+    let ReportMember { agent, mut facts } = order;
+    let (mut group, mut external) = (before.clone(), external_before.clone());
+    let pem = (facts.external.as_mut()).map(|server| std::mem::take(&mut server.server_ca_pem));
+    let ca = pem.filter(|pem| !pem.is_empty()).map(ProviderCa::of);
+    if let Some(ca) = &ca {
+        external.member_cas.insert(agent.clone(), ca.sha256);
+    }
+    if agent == group.primary {
+        let has_new_ca = ca.is_some_and(|ca| external.set_ca(ca));
+        if external.follow(&facts) || has_new_ca {
+            group.epoch = group.epoch.next();
+        }
+    }
+    group.set_facts(&agent, facts);
+    if (&group, &external) == (before, external_before) {
+        return Change::none();
+    }
+    store(state, at, group, external)
+}
+
+/// Stores a changed group. After an outage or in a new epoch, its open steps start again on the acting agent.
+pub(super) fn store(state: &mut State, at: Stamp, mut group: Group, external: ExternalGroup) -> Change {
+    let name = group.name.clone();
+    let was_unusable = state.is_server_unusable(&name);
+    let has_new_epoch = state.groups.get(&name).is_some_and(|old| old.epoch != group.epoch);
+    group.modified = state.revision.next();
+    state.groups.insert(name.clone(), group);
+    state.external_groups.insert(name.clone(), external);
+    if has_new_epoch || (was_unusable && !state.is_server_unusable(&name)) {
+        operation::follow_primary(state, at, &name);
+    }
+    Change::group(&name)
+}
+
+impl ExternalGroup {
+    /// Takes the server's identity from the acting agent. Returns whether the server has restarted or failed over.
+    pub(super) fn follow(&mut self, facts: &Facts) -> bool {
+        let Some(server) = facts.external.as_ref().filter(|_| facts.postgres_up) else {
+            return false;
+        };
+        if !facts.system_identifier.is_empty() {
+            self.system_identifier.clone_from(&facts.system_identifier);
+        }
+        if server.incarnation.is_empty() {
+            return false;
+        }
+        let former = std::mem::replace(&mut self.incarnation, server.incarnation.clone());
+        !former.is_empty() && former != server.incarnation
+    }
+
+    /// Returns whether it replaces another one.
+    fn set_ca(&mut self, ca: ProviderCa) -> bool {
+        if self.ca.as_deref() == Some(&ca) {
+            return false;
+        }
+        self.ca.replace(Arc::new(ca)).is_some()
+    }
+
+    /// For an agent's record, which has no room for the CA.
+    pub(crate) fn without_ca(&self) -> ExternalGroup {
+        ExternalGroup { ca: None, ..self.clone() }
+    }
+
+    /// Completes a record with the CA that State has, if the record's acting agent trusts the same one.
+    pub(crate) fn with_ca_of(mut self, state: &State, group: &Group) -> ExternalGroup {
+        let trusted = self.member_cas.get(&group.primary);
+        let known = state.external_ca(&group.name);
+        self.ca = known.filter(|ca| Some(&ca.sha256) == trusted).cloned();
+        self
+    }
+}

@@ -1,0 +1,92 @@
+//! Damage in members' databases: what agents find, and what the registry does about it.
+//!
+//! ```text
+//! agents ─► Reports (the leader's memory) ─► plan ─► ReportDamage ─► State ─► alerts, tenant status, guards
+//! ```
+//! Only damage is in State, so that it outlasts a crash of PostgreSQL, the loss of the agent's files and a new leader.
+
+pub mod guard;
+mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::reports::is_hosted;
+pub use self::reports::{Check, Report, Reports, plan};
+use crate::ids::Stamp;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// What an agent lists with its steps if it checks its databases for damage.
+pub const CAPABILITY: &str = "integrity";
+/// A database is named by its tenant's id. This name stands for all other data of a server: the shared catalogs, the
+/// templates, and replaced databases.
+pub const SERVER: &str = "server";
+/// The longest description of damage, in bytes.
+pub const DETAIL_BYTES_MAX: usize = 200;
+/// What the resources of its audit records begin with. The member's name follows.
+pub(crate) const RESOURCE_PREFIX: &str = "damage/";
+/// Newly damaged databases in one command; the others come with the next.
+const FOUND_MAX: usize = 100;
+
+/// One member's damaged databases.
+pub type Damaged = BTreeMap<String, Damage>;
+
+/// Damage in one database on one member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Damage {
+    pub since: Stamp,
+    /// Names relations, and never holds their data.
+    pub detail: String,
+}
+
+/// The leader's command when damage on a member is found, changes or ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReportDamage {
+    pub member: Name,
+    /// The detail, by database.
+    pub found: BTreeMap<String, String>,
+    pub ended: BTreeSet<String>,
+}
+
+impl ReportDamage {
+    /// The detail of its audit record.
+    pub(crate) fn summary(&self) -> String {
+        let found = self.found.keys().map(|name| format!("found in {name}"));
+        let ended = self.ended.iter().map(|name| format!("ended in {name}"));
+        let parts: Vec<String> = found.chain(ended).collect();
+        crate::audit::summarize(parts.into_iter())
+    }
+}
+
+/// The damage that is known in a database on a member.
+pub fn damage<'a>(state: &'a State, member: &Name, database: &str) -> Option<&'a Damage> {
+    state.damage.get(member)?.get(database)
+}
+
+pub(crate) fn apply(state: &mut State, at: Stamp, order: ReportDamage) -> Result<Change, Refusal> {
+    if order.found.len() > FOUND_MAX || order.found.values().any(|text| text.len() > DETAIL_BYTES_MAX) {
+        let why = format!("takes at most {FOUND_MAX} details of {DETAIL_BYTES_MAX} bytes");
+        return Err(Refusal::field("found", why));
+    }
+    let before = state.damage.get(&order.member).cloned().unwrap_or_default();
+    let mut after = before.clone();
+    after.retain(|database, _| !order.ended.contains(database));
+    for (database, detail) in order.found {
+        let since = after.get(&database).map_or(at, |known| known.since);
+        after.insert(database, Damage { since, detail });
+    }
+    if after == before {
+        return Ok(Change::none());
+    }
+    let change = Change::of(format!("{RESOURCE_PREFIX}{}", order.member));
+    match after.is_empty() {
+        true => state.damage.remove(&order.member),
+        false => state.damage.insert(order.member, after),
+    };
+    Ok(change)
+}

@@ -1,0 +1,89 @@
+//! Members' reports of their integrity checks, and the changes of State that follow from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Damage, FOUND_MAX, ReportDamage, SERVER, damage};
+use crate::ids::{Stamp, TenantId};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// An older report counts as missing.
+const FRESH_MS: u64 = 60_000;
+
+/// What a member knows about one of its databases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Check {
+    /// When its last complete check began. `None`: it was never checked.
+    pub checked: Option<Stamp>,
+    /// That check ran `amcheck` in addition to verifying the pages.
+    pub has_amcheck: bool,
+    pub damage: Option<String>,
+    /// Why the last attempt did not finish.
+    pub error: Option<String>,
+    /// A check that was requested, or that follows a failed read, is waiting or running.
+    pub is_pending: bool,
+    /// No check has finished for two intervals.
+    pub is_overdue: bool,
+}
+
+impl Check {
+    /// Whether it found nothing, and began after this damage was found.
+    pub fn ends(&self, damage: &Damage) -> bool {
+        self.damage.is_none() && self.checked > Some(damage.since)
+    }
+}
+
+/// One member's checks, by database.
+pub type Report = BTreeMap<String, Check>;
+
+/// Each member's last report, and when the leader received it.
+#[derive(Clone, Debug, Default)]
+pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
+
+impl Reports {
+    /// Also forgets the members that have stopped reporting.
+    pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
+        self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
+        self.0.insert(member, (now, report));
+    }
+
+    /// A member's report, if it is recent.
+    pub fn of(&self, member: &Name, now: Stamp) -> Option<&Report> {
+        let (at, report) = self.0.get(member)?;
+        (now.millis_since(*at) <= FRESH_MS).then_some(report)
+    }
+}
+
+/// The damage that State does not have yet, or still has.
+///
+/// Damage ends with a clean check that began after it was found, or when the database or the member leaves the group.
+pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<ReportDamage> {
+    let members: BTreeSet<&Name> = reports.0.keys().chain(state.damage.keys()).collect();
+    let changes = members.into_iter().map(|member| {
+        let report = reports.of(member, now);
+        let found = report.into_iter().flatten().filter_map(|(database, check)| {
+            let detail = check.damage.as_ref()?;
+            let is_known = damage(state, member, database).is_some_and(|known| known.detail == *detail);
+            (!is_known && is_hosted(state, member, database)).then(|| (database.clone(), detail.clone()))
+        });
+        let known = state.damage.get(member).into_iter().flatten();
+        let ended = known.filter(|(database, known)| {
+            let check = report.and_then(|report| report.get(*database));
+            check.is_some_and(|check| check.ends(known)) || !is_hosted(state, member, database)
+        });
+        ReportDamage {
+            member: member.clone(),
+            found: found.take(FOUND_MAX).collect(),
+            ended: ended.map(|(database, _)| database.clone()).collect(),
+        }
+    });
+    changes.filter(|change| !change.found.is_empty() || !change.ended.is_empty()).collect()
+}
+
+pub(crate) fn is_hosted(state: &State, member: &Name, database: &str) -> bool {
+    let tenant = TenantId::parse(database).ok();
+    let tenant = tenant.and_then(|id| state.tenants.get(&id));
+    state.group_of_agent(member).is_some_and(|group| {
+        database == SERVER || tenant.is_some_and(|tenant| tenant.placement.group == group.name)
+    })
+}

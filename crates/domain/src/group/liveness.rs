@@ -1,0 +1,58 @@
+//! Planners for the leader's controllers: pure functions of State, agent heartbeats and time.
+
+use std::collections::BTreeMap;
+
+use crate::group::Group;
+use crate::ids::{Stamp, TenantId};
+use crate::machine::operation::{Operation, Progress, StepAssignee};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// The leader's soft memory of heartbeats. Never in the log; gone with the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AgentLiveness {
+    pub agents: BTreeMap<Name, HeartbeatSample>,
+}
+
+/// One agent's last heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeartbeatSample {
+    pub seen: Stamp,
+    pub lag_bytes: u64,
+    pub connections: u32,
+    /// When its isolation audit last came to the end of a round.
+    pub audited: Option<Stamp>,
+    /// Its long steps.
+    pub progress: Vec<Progress>,
+}
+
+impl AgentLiveness {
+    /// Whether an agent was heard lately.
+    pub fn hears(&self, agent: &Name, now: Stamp) -> bool {
+        let heartbeat = self.agents.get(agent);
+        heartbeat.is_some_and(|s| now.millis_since(s.seen) <= AGENT_SILENT_MS)
+    }
+
+    /// Whether the agent was heard lately that a tenant's orders go to.
+    pub fn answers_for(&self, state: &State, tenant: &TenantId, now: Stamp) -> bool {
+        let tenant = state.tenants.get(tenant);
+        let group = tenant.and_then(|tenant| state.groups.get(&tenant.placement.group));
+        group.is_some_and(|group| self.hears_primary(state, group, now))
+    }
+
+    /// Whether a group has a primary whose agent has sent a heartbeat lately.
+    pub fn hears_primary(&self, state: &State, group: &Group, now: Stamp) -> bool {
+        state.has_primary(&group.name) && self.hears(&group.primary, now)
+    }
+
+    /// What the agent of an operation's open step last reported of that attempt.
+    pub fn progress_of(&self, operation: &Operation) -> Option<&Progress> {
+        let StepAssignee::Agent(agent) = &operation.open_step()?.0.addressee else {
+            return None;
+        };
+        self.agents.get(agent)?.progress.iter().find(|p| p.is_of(operation))
+    }
+}
+
+/// Silence after which an agent is said to be silent.
+pub const AGENT_SILENT_MS: u64 = 5_000;

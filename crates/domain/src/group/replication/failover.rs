@@ -1,0 +1,157 @@
+//! Carries a change of primary or of members over to the rest of State: operations, principals and join tokens.
+
+use crate::access::principal;
+use crate::access::role::Role;
+use crate::cluster::version;
+use crate::group::external::handover;
+use crate::group::replication::commands::{self, Action, Manage};
+use crate::group::replication::{
+    self, AUTOMATIC, Advance, Cause, Decision, Observation, Phase, Replication, Report, Requester, Transition,
+};
+use crate::group::{Group, config};
+use crate::ids::Stamp;
+use crate::machine::operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// The name of a member's replication slot has a prefix, and at most 63 bytes.
+const MEMBER_NAME_BYTES_MAX: usize = 56;
+
+/// Whether this agent may join an existing group as a standby.
+pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) -> Result<(), Refusal> {
+    let names = [("name", agent), ("group", &group.primary)];
+    if let Some((field, long)) = names.iter().find(|(_, name)| name.as_str().len() > MEMBER_NAME_BYTES_MAX) {
+        let why = format!(
+            "in a group with standbys an agent's name has at most {MEMBER_NAME_BYTES_MAX} characters, and {long} has more"
+        );
+        return Err(Refusal::field(field, why));
+    }
+    commands::check_new_member(state, group, region)
+}
+
+/// Commits a transition. Once the group is steady again, its operations continue on its primary.
+pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
+    let name = order.group.clone();
+    if let Transition::HandOver { to, cause } = &order.transition {
+        order.check_unchanged(state)?;
+        return handover::advance(state, at, &name, to, *cause);
+    }
+    let before = (state.is_steady(&name), state.group(&name)?.epoch);
+    let requester = restart_requester(state, &order);
+    let is_promotion = matches!(order.transition, Transition::Open { .. });
+    let is_planned = is_promotion && follows_clean_shutdown(state, &name);
+    let change = replication::advance(state, at, order)?;
+    if let Some(requester) = requester {
+        set_requester(state, &name, requester);
+    }
+    if is_planned {
+        record_as_switchover(state, &name);
+    }
+    if is_promotion {
+        crate::group::opening::await_group(state, &name);
+    }
+    if state.is_steady(&name) && before != (true, state.group(&name)?.epoch) {
+        operation::follow_primary(state, at, &name);
+    }
+    Ok(change)
+}
+
+/// Whether the promotion under way replaces a primary that was asked to stop, by a restart or through its agent. The
+/// election keeps its own cause, so that a pause of automatic failover still applies to it.
+fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
+    let phase = state.replication.get(group).map(|replication| &replication.phase);
+    state.cluster.version >= version::RELEASE_0_3
+        && matches!(phase, Some(Phase::Promoting { election, .. })
+            if election.cause == Cause::PrimaryStopped && election.shutdown_lsn.is_some())
+}
+
+/// Webhooks, metrics and the history all read the cause of the last promotion.
+fn record_as_switchover(state: &mut State, group: &Name) {
+    let replication = state.replication.get_mut(group);
+    if let Some(promotion) = replication.and_then(|replication| replication.history.last_mut()) {
+        promotion.cause = Cause::Switchover;
+        promotion.requester.get_or_insert_with(|| Requester {
+            actor: AUTOMATIC.to_owned(),
+            reason: "the primary was shut down".to_owned(),
+        });
+    }
+}
+
+/// Who asked for the restart, if the primary has shut down for one.
+fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
+    let group = state.groups.get(&order.group)?;
+    let has_shut_down =
+        matches!(&order.transition, Transition::Elect(election) if election.shutdown_lsn.is_some());
+    let is_restart = has_shut_down
+        && state.is_steady(&group.name)
+        && config::is_restart_requested(state, group, group.primary_member()?);
+    state.group_configs.get(&group.name)?.restart_requester.clone().filter(|_| is_restart)
+}
+
+/// Does nothing unless the group is changing its primary.
+fn set_requester(state: &mut State, group: &Name, requester: Requester) {
+    if state.cluster.version >= version::RELEASE_0_2
+        && !state.is_steady(group)
+        && let Some(replication) = state.replication.get_mut(group)
+    {
+        replication.requester = Some(requester);
+    }
+}
+
+/// Carries out an operator's command. A removed member loses its rights, and its join tokens are cancelled.
+pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
+    let action = order.action.clone();
+    let (name, reason) = (order.group.clone(), order.reason.clone());
+    let change = match state.is_external(&name) {
+        true => handover::manage(state, at, actor, order)?,
+        false => commands::manage(state, at, actor, order)?,
+    };
+    if matches!(action, Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)) {
+        let actor = actor.to_owned();
+        set_requester(state, &name, Requester { actor, reason });
+    }
+    if let Action::RemoveMember(member) = action {
+        let principal = principal::agent_principal(state, &member);
+        // A restored registry has no principal for a member that joined after its backup.
+        if state.principals.contains_key(&principal) {
+            principal::revoke(state, &principal)?;
+        }
+        let tokens = state.tokens.clone().into_iter();
+        state.tokens =
+            tokens.filter(|(_, token)| token.role != Role::Agent || token.name != member).collect();
+    }
+    Ok(change)
+}
+
+/// Whether the planner would replace the primary if it were lost now, while these standbys are up.
+pub fn can_fail_over(
+    group: &Group,
+    replication: &Replication,
+    is_up: impl Fn(&Name) -> bool,
+    now: Stamp,
+) -> bool {
+    let quiet_standby = Report {
+        epoch: replication.epoch,
+        role: replication::Role::Standby,
+        quiet_ms: u64::MAX,
+        ..Report::default()
+    };
+    let standbys = group.standbys().filter(|member| is_up(&member.name));
+    let primary_lost = Observation {
+        reports: standbys.map(|m| (m.name.clone(), quiet_standby.clone())).collect(),
+        leader_age_ms: u64::MAX,
+        lease_age_ms: u64::MAX,
+    };
+    let decision = replication::plan(group, replication, &primary_lost, now);
+    replication.has_primary()
+        && !replication.is_restored()
+        && matches!(decision, Decision::Commit(Transition::Elect(_)))
+}
+
+/// Whether operators count on an automatic failover: the group has a standby in its region that may be promoted, and is not paused.
+pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
+    let mut standbys = group.standbys();
+    standbys.any(|m| replication.share_region(&m.name, &group.primary) && group.is_promotable(&m.name))
+        && !replication.is_paused(now)
+}

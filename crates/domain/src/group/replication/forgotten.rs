@@ -1,0 +1,79 @@
+//! Members that joined a group after the backup that the registry was restored from.
+//!
+//! The registry learns their names from the members that it does know. It then waits for them as for any absent member,
+//! until they join again, a running primary confirms its quorum, or a person accepts the loss of their commits.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Observation, Replication, Role};
+use crate::group::Group;
+use crate::ids::Revision;
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// Empty except between a restore and the group's next confirmed primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Forgotten {
+    awaited: BTreeSet<Name>,
+    /// Removed since the restore. Other members may still name them.
+    removed: BTreeSet<Name>,
+}
+
+impl Forgotten {
+    pub(super) fn is_empty(&self) -> bool {
+        self.awaited.is_empty() && self.removed.is_empty()
+    }
+}
+
+impl Replication {
+    /// The members that the group waits for, and that have not joined again.
+    pub fn forgotten_members(&self) -> impl Iterator<Item = &Name> {
+        let awaited = self.forgotten.awaited.iter();
+        awaited.filter(|name| !self.regions.contains_key(*name))
+    }
+
+    pub(super) fn is_forgotten(&self, member: &Name) -> bool {
+        self.forgotten_members().any(|name| name == member)
+    }
+
+    pub(super) fn await_members(&mut self, names: BTreeSet<Name>, revision: Revision) {
+        // The restore could not mark a group that had never had a standby.
+        if !self.is_restored() {
+            self.forget_quorum(revision);
+        }
+        self.forgotten.awaited.extend(names);
+    }
+
+    pub(super) fn stop_awaiting(&mut self, member: &Name) {
+        if self.is_restored() {
+            self.forgotten.awaited.remove(member);
+            self.forgotten.removed.insert(member.clone());
+        }
+    }
+}
+
+/// The names in members' reports that the group must begin to wait for. A running primary has every commit, so then there
+/// are none.
+pub fn members_to_await(state: &State, group: &Group, seen: &Observation) -> BTreeSet<Name> {
+    let is_restored = match state.replication.get(&group.name) {
+        Some(replication) => replication.is_restored(),
+        None => !state.leaps.is_empty() && !state.is_external(&group.name),
+    };
+    if !is_restored {
+        return BTreeSet::new();
+    }
+    let replication = state.replication_of(group);
+    let leader = replication.leader(group).and_then(|name| seen.reports.get(name));
+    if leader.is_some_and(|report| report.role == Role::Primary) {
+        return BTreeSet::new();
+    }
+    let Forgotten { awaited, removed } = &replication.forgotten;
+    let named = seen.reports.values().flat_map(|report| &report.peers);
+    named
+        .filter(|name| !group.has_member(name) && !awaited.contains(*name) && !removed.contains(*name))
+        .cloned()
+        .collect()
+}

@@ -1,0 +1,79 @@
+//! The length of a group's lease. A shorter one counts for elections only once the primary has confirmed it.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::{LEASE_MS, Replication, Report, Transition};
+use crate::group::Group;
+use crate::machine::refusal::Refusal;
+
+/// Announced by an agent that obeys its group's choice.
+pub const CAPABILITY: &str = "short_lease";
+/// None is longer than the default, which is therefore a safe assumption about any primary.
+pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=LEASE_MS;
+
+/// How long a group's primary may accept writes after it began a renewal that succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Lease {
+    /// What the primary should use.
+    pub wanted_ms: u64,
+    /// The longest that it may be using.
+    pub in_force_ms: u64,
+}
+
+impl Default for Lease {
+    fn default() -> Lease {
+        Lease { wanted_ms: LEASE_MS, in_force_ms: LEASE_MS }
+    }
+}
+
+impl Lease {
+    pub fn is_default(&self) -> bool {
+        *self == Lease::default()
+    }
+
+    /// How long others wait before they consider it expired. Clocks may differ in rate by 1 %.
+    pub fn expired_ms(&self) -> u64 {
+        self.in_force_ms + self.in_force_ms / 100
+    }
+
+    pub(super) fn choose(&mut self, length_ms: u64) {
+        self.wanted_ms = length_ms;
+        self.in_force_ms = self.in_force_ms.max(length_ms);
+    }
+
+    /// For a primary that has confirmed nothing yet.
+    pub(super) fn forget_confirmation(&mut self) {
+        self.in_force_ms = LEASE_MS;
+    }
+}
+
+/// Refuses a short lease that a member would ignore.
+pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
+    let mut members = group.members.iter().filter(|_| length_ms < LEASE_MS);
+    match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
+        Some(old) => {
+            let why = format!(
+                "agent {} has not reported that it supports a shorter lease; start or upgrade it first",
+                old.name
+            );
+            Err(Refusal::field("set_lease", why))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Follows the length that the primary reports. Each choice raises the quorum's revision, so a report that confirms
+/// the current revision is from after the last choice.
+pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
+    let Lease { wanted_ms, in_force_ms } = replication.lease;
+    let length_ms = match primary.lease_ms {
+        0 => LEASE_MS,
+        reported => reported.max(wanted_ms).min(LEASE_MS),
+    };
+    let is_current = primary.quorum_revision == Some(replication.quorum_revision);
+    (length_ms > in_force_ms || (length_ms < in_force_ms && is_current))
+        .then_some(Transition::ConfirmLease { length_ms })
+}

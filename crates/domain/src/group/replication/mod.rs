@@ -1,0 +1,320 @@
+//! Replication and failover of groups with more than one member.
+//!
+//! ```text
+//! Steady ─► (Switchover) ─► Electing ─► Promoting ─► Steady
+//!                              ▲───────────┘ the candidate failed
+//! ```
+//! Each member sends a [`Report`] twice a second and gets its group's [`Replication`] in return. The registry's leader
+//! passes the reports to [`plan`], and commits the [`Transition`] that it returns.
+
+pub mod commands;
+pub mod data_loss;
+mod election;
+pub mod failover;
+mod forgotten;
+mod health;
+pub mod lease;
+mod plan;
+mod report;
+mod restored;
+mod transition;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use forgotten::{Forgotten, members_to_await};
+pub use plan::{Blocker, Decision, plan};
+pub use report::{Lsn, Observation, Position, Report, Role, StandbyStatus};
+use serde::{Deserialize, Serialize};
+pub use transition::{Advance, Transition, advance};
+
+use crate::group::Group;
+use crate::ids::{Epoch, Revision, Stamp};
+use crate::values::Name;
+
+/// The default length of a [`lease::Lease`], and the longest.
+pub const LEASE_MS: u64 = 3_000;
+/// After this long, a lease of any length has expired. Clocks may differ in rate by 1 %.
+pub const LEASE_EXPIRED_MS: u64 = LEASE_MS + LEASE_MS / 100;
+/// The time between two renewals of a default lease.
+pub const RENEW_EVERY_MS: u64 = 500;
+/// The most members that a group may have.
+pub const MEMBERS_MAX: usize = 5;
+/// The most promotions that a group's history keeps.
+pub const HISTORY_MAX: usize = 50;
+
+/// The replication state of one group. A group that never had a second member has none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replication {
+    /// The group's epoch when the last election began. Fencing raises the group's epoch, but not this.
+    pub epoch: Epoch,
+    pub phase: Phase,
+    /// `None`: the default for the number of members.
+    pub durability: Option<Durability>,
+    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The last is the
+    /// one that it should use; the others are dropped when it confirms that.
+    pub quorums: Vec<Quorum>,
+    /// When the wanted quorum last changed. The primary confirms it by this number.
+    pub quorum_revision: Revision,
+    /// Each member's region.
+    pub regions: BTreeMap<Name, Name>,
+    /// Standbys that clients may read from.
+    pub readable: BTreeSet<Name>,
+    /// The last request to clone each member again.
+    pub reinit: BTreeMap<Name, Revision>,
+    pub pause: Option<Pause>,
+    /// Oldest first.
+    pub history: Vec<Promotion>,
+    /// The newest epoch whose timeline number may have been used again, where the history does not show that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<Epoch>,
+    /// For each member, the end of the diverged WAL that an operator has dismissed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dismissed_wal: BTreeMap<Name, Lsn>,
+    /// The same for single members, after a restore of the registry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub distrusted: BTreeMap<Name, Epoch>,
+    #[serde(default, skip_serializing_if = "Forgotten::is_empty")]
+    pub forgotten: Forgotten,
+    /// Who asked for the change of primary that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<Requester>,
+    #[serde(default, skip_serializing_if = "lease::Lease::is_default")]
+    pub lease: lease::Lease,
+}
+
+/// Who asked for a change of primary, and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Requester {
+    pub actor: String,
+    pub reason: String,
+}
+
+/// The actor of the changes of primary that no person asked for.
+pub const AUTOMATIC: &str = "registry";
+
+/// What a commit waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Durability {
+    /// Always for standbys. Without one, writes stop.
+    Strict,
+    /// For standbys while there are any. Without one, writes continue and automatic failover is off.
+    Available,
+    /// For no standby. A failover may lose the last commits.
+    Async,
+}
+
+/// Standbys that extend the primary's lease by receiving its WAL, and that acknowledge its commits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Quorum {
+    /// If there are none, the primary needs no lease, and only a person can replace it.
+    pub standbys: BTreeSet<Name>,
+    /// Whether commits wait for them.
+    pub synchronous: bool,
+}
+
+/// Where a group is between one primary and the next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Phase {
+    /// The primary admits clients.
+    Steady,
+    /// The primary is to shut down cleanly.
+    Switchover { target: Name },
+    /// Every member is to stop writing and receiving WAL, and to report its position.
+    Electing(Election),
+    /// The candidate is to promote itself and confirm the quorum, without admitting clients. The others follow it.
+    Promoting { election: Election, candidate: Name, position: Lsn, quorum: Quorum },
+}
+
+/// Why a new primary is being chosen, and under which conditions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Election {
+    pub cause: Cause,
+    /// The member that a person named.
+    pub target: Option<Name>,
+    /// Where the old primary's shutdown checkpoint begins, if it shut down cleanly. Nothing follows that record.
+    pub shutdown_lsn: Option<Lsn>,
+    /// When the group lost its primary.
+    pub began: Stamp,
+}
+
+/// What started an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// PostgreSQL no longer runs as a primary, or is stopped by the election because clients cannot commit.
+    PrimaryStopped,
+    /// Neither the registry nor the standbys have heard from the primary for a lease.
+    PrimaryLost,
+    Switchover,
+    /// A person asked for a failover that loses nothing.
+    Manual,
+    /// A person asked for a failover, and accepted the loss of data.
+    Forced,
+}
+
+/// Automatic failover is off for a while.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pause {
+    pub until: Stamp,
+    pub actor: String,
+    pub reason: String,
+}
+
+/// One promotion in a group's history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Promotion {
+    pub epoch: Epoch,
+    pub cause: Cause,
+    pub from: Name,
+    pub to: Name,
+    /// The end of the candidate's WAL when it was chosen.
+    pub position: Lsn,
+    /// The new primary's timeline. `None`: the promotion was abandoned, and no client wrote in this epoch.
+    pub timeline: Option<u32>,
+    pub began: Stamp,
+    pub ended: Stamp,
+    /// `None`: it was automatic, or it is from before cluster version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<Requester>,
+}
+
+impl Quorum {
+    /// How many of the standbys must flush a commit: with the primary, a majority.
+    pub fn acks(&self) -> usize {
+        self.standbys.len().div_ceil(2)
+    }
+
+    /// Whether these members include one of every set of standbys that can acknowledge a commit.
+    pub fn is_blocked_by(&self, is_member: impl Fn(&Name) -> bool) -> bool {
+        let others = self.standbys.iter().filter(|name| !is_member(name));
+        others.count() < self.acks()
+    }
+}
+
+impl Replication {
+    /// The state of a group that has had one member until now.
+    pub fn of_single_member(group: &Group) -> Replication {
+        Replication {
+            epoch: group.epoch,
+            phase: Phase::Steady,
+            durability: None,
+            quorums: vec![Quorum::default()],
+            quorum_revision: Revision::default(),
+            regions: BTreeMap::from([(group.primary.clone(), group.region.clone())]),
+            readable: BTreeSet::new(),
+            reinit: BTreeMap::new(),
+            pause: None,
+            history: Vec::new(),
+            abandoned: None,
+            dismissed_wal: BTreeMap::new(),
+            distrusted: BTreeMap::new(),
+            forgotten: Forgotten::default(),
+            requester: None,
+            lease: lease::Lease::default(),
+        }
+    }
+
+    /// The member that is, or is becoming, the primary.
+    pub fn leader<'a>(&'a self, group: &'a Group) -> Option<&'a Name> {
+        match &self.phase {
+            Phase::Steady | Phase::Switchover { .. } => Some(&group.primary),
+            Phase::Electing(_) => None,
+            Phase::Promoting { candidate, .. } => Some(candidate),
+        }
+    }
+
+    /// Whether the group's primary may admit clients and renew its lease.
+    pub fn has_primary(&self) -> bool {
+        matches!(self.phase, Phase::Steady | Phase::Switchover { .. })
+    }
+
+    /// The quorum that the leader should use.
+    pub fn wanted_quorum(&self) -> Quorum {
+        match &self.phase {
+            Phase::Promoting { quorum, .. } => quorum.clone(),
+            _ => self.quorums.last().cloned().unwrap_or_default(),
+        }
+    }
+
+    /// The durability in effect while this member is the primary. Only members in its region count.
+    pub fn durability_for(&self, primary: &Name) -> Durability {
+        let local = self.regions.keys().filter(|name| self.share_region(name, primary));
+        self.durability.unwrap_or(match local.count() {
+            0..=2 => Durability::Available,
+            _ => Durability::Strict,
+        })
+    }
+
+    /// Whether both are members, in one region.
+    pub fn share_region(&self, one: &Name, other: &Name) -> bool {
+        let region = self.regions.get(one);
+        region.is_some() && region == self.regions.get(other)
+    }
+
+    /// Whether another member is in this member's region.
+    fn has_local_standby(&self, primary: &Name) -> bool {
+        let mut members = self.regions.keys();
+        members.any(|name| name != primary && self.share_region(name, primary))
+    }
+
+    /// Whether every commit waits for standbys, whichever quorum the primary uses.
+    fn is_synchronous(&self) -> bool {
+        !self.is_restored() && self.quorums.iter().all(|quorum| quorum.synchronous)
+    }
+
+    /// Whether automatic failover is off.
+    pub fn is_paused(&self, now: Stamp) -> bool {
+        self.pause.as_ref().is_some_and(|pause| now < pause.until)
+    }
+
+    /// Epochs of promotions after which a member was promoted that may not have seen them. Both may have chosen the same
+    /// timeline number, which misleads `pg_rewind`. A member must be cloned again unless its WAL is of a later epoch than
+    /// all of these, because a standby follows its upstream to a new timeline even if its agent misses the epoch.
+    pub fn abandoned_epochs(&self) -> Vec<Epoch> {
+        let current = match &self.phase {
+            Phase::Promoting { candidate, .. } => Some(candidate),
+            _ => None,
+        };
+        let successors = self.history.iter().skip(1).map(|next| Some(&next.to));
+        let pairs = self.history.iter().zip(successors.chain([current]));
+        pairs
+            .filter(|(one, next)| one.timeline.is_none() && next.is_some_and(|next| *next != one.to))
+            .map(|(one, _)| one.epoch)
+            .chain(self.abandoned)
+            .collect()
+    }
+
+    /// The epoch of the last promotion that may have lost commits which the quorum had flushed.
+    pub fn forced_epoch(&self) -> Option<Epoch> {
+        let mut history = self.history.iter();
+        Some(history.rfind(|promotion| promotion.cause == Cause::Forced)?.epoch)
+    }
+
+    /// Makes a quorum the wanted one.
+    fn want_quorum(&mut self, wanted: Quorum, revision: Revision) {
+        self.quorum_revision = revision;
+        if let Phase::Promoting { quorum, .. } = &mut self.phase {
+            *quorum = wanted;
+        } else {
+            self.quorums.retain(|quorum| *quorum != wanted);
+            self.quorums.push(wanted);
+        }
+    }
+
+    /// After a restore of the registry, the primary may be using any quorum. Until it confirms one, no standby is safe.
+    pub fn forget_quorum(&mut self, revision: Revision) {
+        // Clients may have written since these attempts, so their candidates are no longer known to be safe.
+        while let Some(attempt) = self.history.pop_if(|promotion| promotion.timeline.is_none()) {
+            self.abandoned = self.abandoned.max(Some(attempt.epoch));
+        }
+        self.quorums.insert(0, Quorum::unknown());
+        self.lease.forget_confirmation();
+        self.quorum_revision = revision;
+    }
+}

@@ -1,0 +1,140 @@
+//! Disk space, load and limits: what agents measure, and what follows from it.
+//!
+//! Measurements stay in the leader's memory. Only a tenant's limits and a group's shortage are in State.
+
+pub mod average;
+pub mod disk;
+pub mod shortage;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use self::disk::Disk;
+use crate::cluster::version::RELEASE_0_2;
+use crate::ids::{Stamp, TenantId};
+use crate::machine::command::{Answer, Description, Effect, Requirement, on_tenant};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::limits;
+use crate::values::Name;
+
+/// What an agent lists with its steps if it reports usage, answers questions about sessions and applies limits.
+pub const CAPABILITY: &str = "usage";
+/// What an agent lists if it reports the largest tables, and checks a session's start times before it signals it.
+pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
+/// An older report counts as missing.
+const FRESH_MS: u64 = 30_000;
+
+/// The commands about limits and shortages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    SetLimits(Box<limits::Set>),
+    ReportShortage(shortage::Report),
+}
+
+impl Order {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<(Change, Answer), Refusal> {
+        match self {
+            Order::SetLimits(order) => {
+                let answer = Answer::Tenant(order.update.tenant.clone());
+                Ok((limits::set(state, at, *order)?, answer))
+            }
+            Order::ReportShortage(report) => Ok((shortage::report(state, report)?, Answer::Done)),
+        }
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::ChangeTenant;
+        match self {
+            Order::SetLimits(order) => {
+                let requirement = on_tenant(ChangeTenant, &order.update.tenant);
+                Description::new(RELEASE_0_2, "tenant.update", requirement, Effect::Updates(&order.update))
+                    .implies(&["tenant.set_limits"])
+                    .detail(move || order.summary())
+            }
+            Order::ReportShortage(report) =>
+                Description::new(RELEASE_0_2, "group.shortage", Requirement::Pilot, Effect::Plain)
+                    .detail(move || report.shortage.as_ref().map_or_else(|| "ended".to_owned(), ToString::to_string)),
+        }
+    }
+}
+
+/// The load on one database. Rates are per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Load {
+    pub transactions: f64,
+    pub query_seconds: f64,
+    pub read_bytes: f64,
+    pub temp_bytes: f64,
+    pub rows_written: f64,
+    pub connections: u32,
+    pub lock_waits: u32,
+    pub oldest_transaction_s: u64,
+    pub size_bytes: Option<u64>,
+    /// PostgreSQL refuses its inserts and updates.
+    pub growth_blocked: bool,
+}
+
+/// What one member measured.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Report {
+    pub disks: Vec<Disk>,
+    /// The lowest number of the last 30 seconds, so that a burst does not count.
+    pub connections: u32,
+    /// What tenants may use. 0: PostgreSQL did not answer, and only `disks` is known.
+    pub connection_limit: u32,
+    pub databases: BTreeMap<TenantId, Load>,
+}
+
+impl Report {
+    pub(crate) fn is_short_of_connections(&self) -> bool {
+        is_near_limit(self.connections, self.connection_limit)
+    }
+}
+
+/// Whether nine tenths or more of a connection limit are in use.
+pub(crate) fn is_near_limit(used: u32, limit: u32) -> bool {
+    limit > 0 && u64::from(used) * 10 >= u64::from(limit) * 9
+}
+
+/// Each member's last report, and when the leader received it.
+#[derive(Clone, Debug, Default)]
+pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
+
+impl Reports {
+    /// Also forgets the members that have stopped reporting.
+    pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
+        self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
+        self.0.insert(member, (now, report));
+    }
+
+    /// A member's report, if it is recent.
+    pub fn of(&self, member: &Name, now: Stamp) -> Option<&Report> {
+        let (at, report) = self.0.get(member)?;
+        (now.millis_since(*at) <= FRESH_MS).then_some(report)
+    }
+
+    /// The same, if the member's PostgreSQL answered.
+    pub fn with_load(&self, member: &Name, now: Stamp) -> Option<&Report> {
+        self.of(member, now).filter(|report| report.connection_limit > 0)
+    }
+
+    /// The size of a tenant's database on its primary.
+    pub fn size_of(&self, state: &State, tenant: &TenantId, now: Stamp) -> Option<u64> {
+        let group = state.groups.get(&state.tenants.get(tenant)?.placement.group)?;
+        self.of(&group.primary, now)?.databases.get(tenant)?.size_bytes
+    }
+}
+
+/// A size for messages, in the largest unit that keeps it above one.
+pub(crate) fn size_text(bytes: u64) -> String {
+    let (unit, shift) = match bytes.checked_ilog2().unwrap_or(0) {
+        40.. => ("TiB", 40),
+        30..40 => ("GiB", 30),
+        _ => ("MiB", 20),
+    };
+    format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64)
+}

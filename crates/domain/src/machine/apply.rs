@@ -1,0 +1,367 @@
+//! Applies a log entry to State, deterministically. This is the only way in which State changes.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::policy::approval;
+use crate::access::role::Role;
+use crate::access::{self, principal};
+use crate::audit::{self, Record, RecordFields, object};
+use crate::cluster::version;
+use crate::digest::{self, Hash};
+use crate::group::replication;
+use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::command::{Answer, Command};
+use crate::machine::entry::{Actor, Entry};
+use crate::machine::event::Event;
+use crate::machine::operation::{self, Kind, Operation};
+use crate::machine::refusal::Refusal;
+use crate::machine::request::SavedResult;
+use crate::machine::state::{Change, ENDED_MAX, State};
+use crate::tenant::resolve::{self, Resolution};
+
+/// Operations that the audit log names of one change, besides its own.
+const BESIDE_MAX: usize = 16;
+
+/// What an entry did.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Applied {
+    /// The state's revision after it; unchanged when nothing happened.
+    pub revision: Revision,
+    pub outcome: Result<Answer, Refusal>,
+    /// Shared by all who keep them: the archive, and the window that watchers read.
+    pub events: Arc<[Event]>,
+    pub record: Option<Arc<Record>>,
+    /// Ended operations that left State for the archive.
+    pub retired: Vec<Operation>,
+}
+
+/// Applies one committed entry. A refusal leaves the state as it was, but for the memory of having answered.
+pub fn apply(state: &mut State, entry: &Entry) -> Applied {
+    let at = entry.stamp.max(state.clock);
+    state.clock = at;
+    state.requests.sweep(at);
+
+    if let Some(key) = &entry.request
+        && let Some(recalled) = state.requests.recall(entry.actor.name(), key)
+    {
+        return match recalled {
+            Ok(known) => answer(known.revision, known.outcome.clone().map_err(|refusal| *refusal)),
+            Err(refusal) => answer(state.revision, Err(refusal)),
+        };
+    }
+    if let Err(refusal) = check_still_authorized(state, entry) {
+        return answer(state.revision, Err(refusal));
+    }
+
+    let watched = (!state.webhooks.is_empty()).then(|| state.clone());
+    let applied = match carry_out(state, at, entry) {
+        Ok((before, change, given)) if change.happened => {
+            if let Some(earlier) = &watched {
+                crate::stream::webhook::detect::record(earlier, state, at);
+            }
+            commit(&before, state, at, entry, change, given)
+        }
+        Ok((_, _, given)) => answer(state.revision, Ok(given)),
+        Err(refusal) => answer(state.revision, Err(refusal)),
+    };
+    // A queue that is full now is not full for a day.
+    let passes = matches!(applied.outcome, Err(Refusal::QueueFull { .. }));
+    if let Some(key) = entry.request.as_ref().filter(|_| !passes) {
+        let remembered = SavedResult {
+            hash: key.hash,
+            outcome: applied.outcome.clone().map_err(Box::new),
+            revision: applied.revision,
+        };
+        state.requests.remember(at, entry.actor.name(), key, remembered);
+    }
+    applied
+}
+
+/// What was true when policy said yes must still be true: rights and policy may have changed on the way.
+fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
+    if entry.request.is_some() {
+        state.requests.check_capacity(entry.actor.name())?;
+    }
+    let founded = !state.cluster.id.is_empty();
+    if founded {
+        version::check(state, &entry.command)?;
+        crate::cluster::keys::check(state, &entry.command)?;
+    }
+    match &entry.actor {
+        Actor::Founder if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
+        Actor::Founder => Ok(()),
+        _ if !founded => Err(Refusal::Unauthenticated(entry.actor.name().to_owned())),
+        _ if entry.policy_rev != state.policy_rev && depends_on_policies(state, &entry.actor) => {
+            Err(Refusal::PolicyChanged)
+        }
+        Actor::Pilot | Actor::Joiner => Ok(()),
+        Actor::Principal(id) => match state.principals.get(id) {
+            None => Err(Refusal::Unauthenticated(id.clone())),
+            Some(p) if p.revoked || p.rev != entry.principal_rev => {
+                Err(Refusal::PrincipalRevoked(id.clone()))
+            }
+            Some(_) => match &entry.seed.approval {
+                Some(used) => approval::check_usable(state, id, used),
+                None if approval::is_access_request(state, id, &entry.command) => {
+                    Err(Refusal::Forbidden("your role gets a login only with an admin's approval".to_owned()))
+                }
+                None => Ok(()),
+            },
+        },
+    }
+}
+
+/// A new policy must not refuse the reports of agents or a failover. The first revision has no policies.
+fn depends_on_policies(state: &State, actor: &Actor) -> bool {
+    let role = state.principals.get(actor.name()).map(|known| known.role);
+    state.policy_rev <= 1 || role.is_some_and(|role| !matches!(role, Role::Node | Role::Agent))
+}
+
+/// Changes the state, or leaves it as it was. What checks everything before it changes anything does so in place; for
+/// all else a copy is changed and takes the state's place. A copy is cheap and its price comes after: whatever part of
+/// it is touched must be copied then, and after an entry that went in place most of it has been already.
+fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
+    let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
+    if let Some(subject) = checks_first(&command) {
+        let before = Baseline::of(state, state, &subject);
+        let (change, given) = command.apply(state, at, actor, reason)?;
+        debug_assert!(!change.happened || change == subject, "{change:?}");
+        return Ok((before, change, given));
+    }
+    let mut next = state.clone();
+    let (change, given) = command.apply(&mut next, at, actor, reason)?;
+    let before = Baseline::of(state, &next, &change);
+    if change.happened {
+        *state = next;
+    }
+    Ok((before, change, given))
+}
+
+/// What a command changes, of the frequent ones that touch nothing before they have checked all.
+fn checks_first(command: &Command) -> Option<Change> {
+    match command {
+        Command::UpdateTenant(order) => Some(Change::tenant(&order.tenant)),
+        _ => None,
+    }
+}
+
+/// What a change is compared with afterwards.
+struct Baseline {
+    object: Hash,
+    /// The tenants that the change may show in, as they resolved.
+    resolved: Vec<(TenantId, Option<Resolution>)>,
+    has_new_nodes: bool,
+    /// Other operations may have changed with it: some waited for their turn, or one gave its tenant up to the next.
+    touches_others: bool,
+}
+
+impl Baseline {
+    fn of(state: &State, next: &State, change: &Change) -> Baseline {
+        let mut touched: Vec<_> = change.tenant.iter().cloned().collect();
+        let beside = change.group.iter().filter_map(|group| next.placed.get(group));
+        touched.extend(beside.flatten().cloned());
+        let resolved = touched.into_iter().map(|id| {
+            let was = state.tenants.get(&id).map(|tenant| resolve::of(state, tenant));
+            (id, was)
+        });
+        Baseline {
+            object: object(state, change),
+            resolved: resolved.collect(),
+            has_new_nodes: state.nodes != next.nodes,
+            touches_others: !state.queued.is_empty() || passes_on(state, next, change),
+        }
+    }
+}
+
+/// Whether another operation has the tenant now than had it before.
+fn passes_on(state: &State, next: &State, change: &Change) -> bool {
+    let Some(id) = &change.tenant else {
+        return false;
+    };
+    let was = state.tenants.get(id).and_then(|tenant| tenant.operation.as_ref());
+    let is = next.tenants.get(id).and_then(|tenant| tenant.operation.as_ref());
+    was.is_some() && is.is_some() && was != is
+}
+
+/// Turns a change into its revision, its audit record and its events.
+fn commit(
+    before: &Baseline,
+    state: &mut State,
+    at: Stamp,
+    entry: &Entry,
+    change: Change,
+    given: Answer,
+) -> Applied {
+    state.revision = state.revision.next();
+    if let Some(used) = &entry.seed.approval {
+        approval::spend(state, used);
+    }
+    let turned = turned(before, state, &change);
+    let record = record(before, state, at, entry, &change, &turned);
+    let retired = retire(state);
+    let events = events(before, state, entry, &change, &turned);
+    Applied {
+        revision: state.revision,
+        outcome: Ok(given),
+        events: events.into(),
+        record: Some(Arc::new(record)),
+        retired,
+    }
+}
+
+fn record(
+    before: &Baseline,
+    state: &mut State,
+    at: Stamp,
+    entry: &Entry,
+    change: &Change,
+    turned: &[Arc<Operation>],
+) -> Record {
+    let shard = change.shard();
+    let salt = entry.seed.salt;
+    let description = entry.command.describe();
+    let action = description.audit_name.to_owned();
+    let detail = description.into_detail();
+    let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
+    let approved = approval::note(state, entry.seed.approval.as_ref());
+    let (actor, outcome) = match &entry.command {
+        Command::Policy(access::policy::Order::RecordRefusal(refused)) => {
+            (refused.caller.as_str(), "refused")
+        }
+        _ => (entry.actor.name(), "done"),
+    };
+    let shown = RecordFields {
+        version: 0,
+        shard: shard.clone(),
+        sequence: 0,
+        stamp: at,
+        revision: state.revision,
+        actor: actor.to_owned(),
+        certificate: entry.seed.certificate,
+        action,
+        resource: change.resource.clone(),
+        outcome: outcome.to_owned(),
+        reason: {
+            let given = &entry.seed.reason;
+            // Records from before release 0.3 must come out the same when their log is replayed.
+            let has_both = state.cluster.version >= version::RELEASE_0_3 && !detail.ends_with(given.as_str());
+            let summary = match detail.is_empty() {
+                true => given.clone(),
+                false if has_both => format!("{detail}; {given}"),
+                false => detail,
+            };
+            let summary = format!("{summary}{}{approved}", beside(turned));
+            summary.trim_start_matches("; ").to_owned()
+        },
+        request_id: entry.request.as_ref().map_or_else(String::new, |k| k.id.as_str().to_owned()),
+        trace_id: entry.seed.trace_id.clone(),
+        before: salted(&salt, before.object),
+        after: salted(&salt, object(state, change)),
+        salt,
+        personal: entry.seed.personal.as_ref().map_or_else(Vec::new, personal_bytes),
+        previous: [0; 32],
+    };
+    let record = audit::append(&mut head, shown);
+    state.heads.insert(shard.into(), head);
+    record
+}
+
+fn personal_bytes(sealed: &crate::secret::Sealed) -> Vec<u8> {
+    let sealed = sealed.parts();
+    let parts = [sealed.kid.as_bytes(), sealed.nonce, sealed.aad.as_bytes(), sealed.ciphertext];
+    audit::with_lengths(&[], &parts)
+}
+
+fn salted(salt: &[u8; 16], object: Hash) -> Hash {
+    digest::of_bytes(&[salt, &object])
+}
+
+/// Ended operations beyond the limit leave, oldest first.
+fn retire(state: &mut State) -> Vec<Operation> {
+    let mut retired = Vec::new();
+    while state.ended.len() > ENDED_MAX {
+        let Some(oldest) = state.ended.get_min().cloned() else {
+            break;
+        };
+        state.ended.remove(&oldest);
+        let left = state.operations.remove(&oldest.1);
+        retired.extend(left.map(Arc::unwrap_or_clone));
+    }
+    retired
+}
+
+fn events(
+    before: &Baseline,
+    state: &State,
+    entry: &Entry,
+    change: &Change,
+    turned: &[Arc<Operation>],
+) -> Vec<Event> {
+    let mut events: Vec<_> = change.group.iter().cloned().map(Event::Group).collect();
+    for (id, was) in &before.resolved {
+        let is = state.tenants.get(id).map(|tenant| resolve::of(state, tenant));
+        match (was, is) {
+            (was, Some(is)) if was.as_ref() != Some(&is) => events.push(Event::Resolves(Box::new(is))),
+            (Some(_), None) => events.push(Event::Gone(id.clone())),
+            _ => {}
+        }
+    }
+    events.extend(change.operation.clone().map(Event::Operation));
+    // While log time stands still, one that has just ended may be the oldest, and has left for the archive.
+    for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
+        events.push(Event::Operation(operation.id.clone()));
+        // Nobody is sent to it any more, whoever's change that came with.
+        let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
+        let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
+        events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));
+    }
+    match &entry.command {
+        Command::RedeemToken(_) | Command::RevokePrincipal { .. } => {
+            let id = change.resource.trim_start_matches("principal/");
+            events.push(Event::Access(id.to_owned()));
+        }
+        Command::ManageReplication(order) => {
+            if let replication::commands::Action::RemoveMember(member) = &order.action {
+                events.push(Event::Access(principal::agent_principal(state, member)));
+            }
+        }
+        _ => {}
+    }
+    if before.has_new_nodes {
+        events.push(Event::Node);
+    }
+    events
+}
+
+/// Operations whose turn came with the change, or never will.
+fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
+    if !before.touches_others {
+        return Vec::new();
+    }
+    let ended = state.ended.iter().rev().take_while(|(at, _)| *at == state.clock);
+    let all = state.open.iter().chain(ended.map(|(_, id)| id));
+    let known = all.filter_map(|id| state.operations.get(id));
+    let now = known.filter(|operation| operation.modified == state.revision);
+    now.filter(|operation| Some(&operation.id) != change.operation.as_ref()).cloned().collect()
+}
+
+/// What came with a change besides, as the audit log tells it.
+fn beside(turned: &[Arc<Operation>]) -> String {
+    let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
+        operation::Status::Undone => format!("; {} not possible", operation.id),
+        operation::Status::Undoing => format!("; {} cancelled", operation.id),
+        _ => format!("; {} begun", operation.id),
+    });
+    let mut summary: String = summary.collect();
+    if turned.len() > BESIDE_MAX {
+        summary.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
+    }
+    summary
+}
+
+fn answer(revision: Revision, outcome: Result<Answer, Refusal>) -> Applied {
+    Applied { revision, outcome, events: Arc::default(), record: None, retired: Vec::new() }
+}

@@ -1,0 +1,75 @@
+//! The command that only writes an audit record, before the action that it records happens.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
+use crate::access::policy::approval::READ_ERRORS;
+use crate::access::principal::Validity;
+use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateReadOnlyLogin, ReadCredential};
+use crate::cluster::version::{OLDEST, RELEASE_0_1};
+use crate::ids::TenantId;
+use crate::machine::state::{Change, State};
+
+/// A credential is about to be returned.
+pub const CREDENTIAL_READ: &str = "credential.read";
+/// A certificate is about to be returned.
+pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
+/// An admin token is about to be created with the root key.
+pub const ADMIN_RECOVER: &str = "admin.recover";
+/// A session of a tenant is about to be signalled.
+pub const SESSION_CANCEL: &str = "session.cancel";
+/// The audit action of a request for integrity checks.
+pub const INTEGRITY_CHECK: &str = "integrity.check";
+/// Leadership is about to be handed over.
+pub const LEADER_TRANSFER: &str = "leader.transfer";
+/// A snapshot of the registry is about to be sent through the API.
+pub const SNAPSHOT_SAVE: &str = "snapshot.save";
+/// A snapshot of the registry is about to be saved to the configured location.
+pub const SNAPSHOT_KEEP: &str = "snapshot.keep";
+
+/// Something that must be written down before it happens.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AuditOnly {
+    /// "credential.read", "certificate.issue".
+    pub action: String,
+    pub resource: String,
+    /// The shard it belongs to; the fleet's when unset.
+    pub tenant: Option<TenantId>,
+    /// What identifies the thing: a version, a serial.
+    pub detail: String,
+    /// Of a certificate for the principal that `resource` names; it is kept in `State::certificates`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub validity: Option<Validity>,
+}
+
+impl AuditOnly {
+    pub(super) fn apply(self, state: &mut State) -> (Change, Answer) {
+        if let Some((principal, validity)) = self.resource.strip_prefix("principal/").zip(self.validity) {
+            state.certificates.insert(principal.to_owned(), validity);
+        }
+        let mut change = Change::of(self.resource);
+        change.tenant = self.tenant;
+        let shard = change.shard();
+        let sequence = state.heads.get(shard.as_str()).map_or(0, |h| h.sequence) + 1;
+        (change, Answer::Witnessed { shard, sequence })
+    }
+
+    /// Only known actions may be recorded.
+    pub(super) fn describe(&self) -> Description<'_> {
+        let requirement = match (self.action.as_str(), &self.tenant) {
+            (CREDENTIAL_READ, Some(tenant)) => on_tenant(ReadCredential, tenant),
+            (SESSION_CANCEL, Some(tenant)) => on_tenant(ChangeTenant, tenant),
+            (READ_ERRORS, Some(tenant)) => on_tenant(CreateReadOnlyLogin, tenant),
+            (INTEGRITY_CHECK, tenant) => Requirement::Action(ChangeTenant, tenant.as_ref()),
+            (CERTIFICATE_ISSUE, None) => Requirement::Certificate,
+            (LEADER_TRANSFER | SNAPSHOT_SAVE, None) => on_fleet(ChangeCluster),
+            (ADMIN_RECOVER, None) => Requirement::RootKeyOr(None),
+            (SNAPSHOT_KEEP, None) => Requirement::Pilot,
+            _ => Requirement::Never,
+        };
+        Description::new(OLDEST, &self.action, requirement, Effect::Plain)
+            .since_if(RELEASE_0_1, self.validity.is_some())
+            .detail(move || self.detail.clone())
+    }
+}

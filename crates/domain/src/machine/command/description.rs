@@ -1,0 +1,188 @@
+//! What a command's `describe` returns: its cluster version, audit name, permission and effect.
+
+use std::collections::BTreeSet;
+
+use crate::access::role::{Action, Role};
+use crate::backup::store;
+use crate::ids::{ApprovalId, MaintenanceId, NodeId, OperationId, StreamId, TenantId};
+use crate::relocation::evacuation;
+use crate::schema::Push;
+use crate::schema::migration::{migrate, rollout};
+use crate::stream::cdc::Spec;
+use crate::tenant;
+use crate::values::Name;
+
+/// All that the version gate, the audit log and authorization know about one command.
+pub struct Description<'a> {
+    /// The cluster version from which it may be proposed.
+    pub since: u32,
+    /// The action of its audit record.
+    pub audit_name: &'a str,
+    pub requirement: Requirement<'a>,
+    pub effect: Effect<'a>,
+    /// Its action in policies, where that is not the action of its call.
+    pub policy_action: Option<&'static str>,
+    /// Other actions in policies that it amounts to, on the same tenants.
+    pub implied: &'static [&'static str],
+    /// Deferred, because a command is described several times before it is checked, and recorded at most once.
+    detail: Option<Box<dyn FnOnce() -> String + 'a>>,
+}
+
+impl<'a> Description<'a> {
+    pub(crate) fn new(
+        since: u32,
+        audit_name: &'a str,
+        requirement: Requirement<'a>,
+        effect: Effect<'a>,
+    ) -> Self {
+        Description {
+            since,
+            audit_name,
+            requirement,
+            effect,
+            policy_action: None,
+            implied: &[],
+            detail: None,
+        }
+    }
+
+    /// Raises the version, for a command that uses a field or a variant of a later release.
+    pub(crate) fn since_if(mut self, version: u32, is_used: bool) -> Self {
+        if is_used {
+            self.since = self.since.max(version);
+        }
+        self
+    }
+
+    /// Sets the text that the audit record has before the caller's reason.
+    pub(crate) fn detail(mut self, detail: impl FnOnce() -> String + 'a) -> Self {
+        self.detail = Some(Box::new(detail));
+        self
+    }
+
+    pub(crate) fn checked_as(mut self, policy_action: &'static str) -> Self {
+        self.policy_action = Some(policy_action);
+        self
+    }
+
+    pub(crate) fn implies(self, actions: &'static [&'static str]) -> Self {
+        self.implies_if(actions, true)
+    }
+
+    pub(crate) fn implies_if(mut self, actions: &'static [&'static str], applies: bool) -> Self {
+        if applies {
+            self.implied = actions;
+        }
+        self
+    }
+
+    /// The detail of its audit record, which may be empty.
+    pub(crate) fn into_detail(self) -> String {
+        self.detail.map(|detail| detail()).unwrap_or_default()
+    }
+}
+
+/// Who may propose a command.
+#[derive(Clone, Copy, Debug)]
+pub enum Requirement<'a> {
+    /// Bootstrapping the cluster.
+    Founding,
+    /// The leader's controllers.
+    Pilot,
+    /// A join token, which the state machine verifies itself.
+    Token,
+    /// An answer of the identity provider, which a sign-in call or a controller has verified.
+    Provider,
+    /// A caller who may do this action, to this tenant or to the fleet.
+    Action(Action, Option<&'a TenantId>),
+    /// The leader's controllers, or a caller who may do this action.
+    PilotOr(Action, Option<&'a TenantId>),
+    /// A caller who may do this action, or this node when it rejoins under a new id.
+    ActionOrNode(Action, NodeId),
+    /// A node that was given the root key, or a caller who may do this action.
+    RootKeyOr(Option<Action>),
+    /// A node that reports what it refused.
+    AnyNode,
+    /// An agent that reports about itself.
+    Agent(&'a Name),
+    /// The caller's own certificate. Its subject was authorized when it was signed.
+    Certificate,
+    /// No caller may propose it.
+    Never,
+}
+
+pub(crate) fn on_fleet(action: Action) -> Requirement<'static> {
+    Requirement::Action(action, None)
+}
+
+pub(crate) fn on_tenant(action: Action, tenant: &TenantId) -> Requirement<'_> {
+    Requirement::Action(action, Some(tenant))
+}
+
+/// What a command touches. The registry looks up the tenants, and evaluates the policies for each of them.
+#[derive(Clone, Copy, Debug)]
+pub enum Effect<'a> {
+    /// Only the tenant that its requirement names, or else the fleet.
+    Plain,
+    /// The fleet, where it also amounts to this action.
+    FleetAlso(&'static str),
+    /// The fleet, and every tenant.
+    AllTenants,
+    Tenant(&'a TenantId),
+    /// These tenants, which the response names.
+    Tenants(&'a [TenantId]),
+    /// The tenants of this maintenance run.
+    Maintenance(&'a MaintenanceId),
+    /// The tenant of this operation.
+    Operation(&'a OperationId),
+    /// The tenants in this region.
+    Region(&'a Name),
+    /// The tenants of this group.
+    Group(&'a Name),
+    /// The tenants of this member's group.
+    GroupOf(&'a Name),
+    /// The tenants on this schema channel.
+    Channel(&'a Name),
+    /// The tenants of this change stream.
+    Stream(&'a StreamId),
+    /// The tenants whose backups this store may hold.
+    Store(&'a Name),
+    /// The tenants in this group's evacuation.
+    Evacuation(&'a Name),
+    /// The resources that this request for approval is about.
+    Approval(&'a ApprovalId),
+
+    /// Creates a tenant, in any of its regions.
+    Creates(&'a tenant::Create),
+    /// Like `Creates`, but it does not amount to `tenant.create`.
+    TriesImport(&'a tenant::Create),
+    /// May change the tenant's labels.
+    Updates(&'a tenant::Update),
+    /// Gives this tenant's data and labels to a new one, which has this slug or the same.
+    Copies(&'a TenantId, Option<&'a str>),
+    /// Takes the tenant to a group or a region, where it amounts to this action.
+    Relocates(&'static str, Option<&'a Name>),
+    /// Takes this tenant to a group that kept a copy of it.
+    MovesBack(&'a TenantId),
+    Evacuates(&'a evacuation::Start),
+    /// May shorten a point-in-time window.
+    AddsStore(&'a store::Add),
+
+    /// Lets an agent into this group. A standby receives every database of its group.
+    AddsMember(&'a Name),
+    /// Creates a credential for a role, limited to these tenants if there are any.
+    Credential(Role, &'a BTreeSet<TenantId>),
+    /// Sends the rows of the source's tenants to a sink.
+    CreatesStream(&'a Spec),
+    /// Sends the rows of the stream's tenants to a sink.
+    EditsStream(&'a Spec),
+
+    // These run migration files, which may drop data.
+    Pushes(&'a Push),
+    Migrates(&'a migrate::Request),
+    JoinsChannel(&'a Name),
+    StartsRollout(&'a rollout::Start),
+    ManagesRollout(&'a rollout::Manage),
+    /// Runs the caller's command in the selected tenants.
+    ExecsRollout(&'a rollout::Start),
+}

@@ -1,0 +1,389 @@
+//! Operations: durable jobs of ordered steps that can be undone.
+//!
+//! ```text
+//! queued ──(scheduled)──► running; see `queue`
+//! running ──(all steps done)──► done
+//!    └──(a step failed, or cancelled)──► undoing ──(absence verified)──► undone
+//!                                           └──(attempts used up)──► stuck: waits for an operator
+//! ```
+//! A scan is read-only: when it fails there is nothing to undo, and it is undone at once. A requested change to a
+//! tenant is stored in the operation, and is copied to the tenant only when it has taken effect. Undoing it restores
+//! what the tenant still records.
+
+mod executor;
+pub mod plan;
+pub mod plan_queue;
+mod queue;
+mod report;
+mod step;
+pub(crate) mod task;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use executor::has_lost_its_standby;
+pub use executor::{Executor, Progress, assigned_to, check_supported, supports};
+pub use queue::{
+    ExhaustedLimit, Limits, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, QUEUED_URGENT_MAX,
+    SHARED_PER_SERVER, SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
+};
+pub(crate) use queue::{
+    IMPOSSIBLE, Load, end_restored, enter, hurry, is_begun, is_free, queued_of, waits_for_tenant,
+};
+pub use report::{
+    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, WARNING, cancel, is_counted, report,
+    retry, timeout,
+};
+pub(crate) use report::{abandon, advance, clip, end, preempt, store};
+pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};
+pub use task::{StepResult, Task};
+
+use crate::backup::BackupRef;
+use crate::group::Group;
+use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::tenant::credential::NextCredential;
+use crate::values::{Cidr, Name, Slug};
+
+/// One durable job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Operation {
+    pub id: OperationId,
+    pub kind: Kind,
+    pub status: Status,
+    pub tenant: TenantId,
+    pub slug: Slug,
+    pub steps: Vec<Step>,
+    /// Index of the step that is at work.
+    pub cursor: usize,
+    /// The group's epoch when it began; orders carry the group's present one.
+    pub epoch: Epoch,
+    /// Why it turned back or stopped, as a stable word.
+    pub reason: String,
+    /// The same in a sentence.
+    pub detail: String,
+    pub actor: String,
+    pub created: Stamp,
+    pub ended: Option<Stamp>,
+    pub parent: Option<OperationId>,
+    pub children: Vec<OperationId>,
+    /// What nobody else may touch while it runs.
+    pub locks: Vec<String>,
+    /// What it waits for besides its step.
+    pub wait: Option<Wait>,
+    /// What it is to make true of its tenant, where its kind alone does not say it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted: Option<DesiredChange>,
+    /// Of a change of the allowlist: it is meant, also when no session that is inside may stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_all: bool,
+    #[serde(default, skip_serializing_if = "Priority::is_normal")]
+    pub priority: Priority,
+    /// Its place among those of its priority. Unset where it came before there were turns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entered: Option<Revision>,
+    pub modified: Revision,
+    /// The inputs and results of a kind that came with cluster version 9 or later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<Box<Task>>,
+}
+
+/// What kind of job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Onboard,
+    Offboard,
+    /// Looks whether a tenant's walls stand.
+    Scan,
+    /// Changes from where a tenant's services may come.
+    Allow,
+    /// Changes a tenant's password.
+    Rotate,
+    Backup,
+    /// Reads a backup back.
+    Verify,
+    /// Restores a backup to a scratch database.
+    Drill,
+    /// Deletes expired backups, or drops replaced databases.
+    Expire,
+    /// Replaces a tenant's database.
+    Restore,
+    /// Restores a tenant of a lost group on another one.
+    Recover,
+    Export,
+    /// Takes a tenant that is in use to another schema version.
+    Migrate,
+    /// Compares a tenant's schema with its version's.
+    CheckDrift,
+    /// Loads a copy of a tenant on another group, and drops it.
+    TrialLoad,
+    /// Takes a tenant to another group.
+    Move,
+    /// Removes what groups and stores still hold of a deleted tenant.
+    Erase,
+    /// Checks whether a tenant can be moved online.
+    PlanMove,
+    /// Vacuums, analyzes or reindexes a tenant's database.
+    Maintain,
+}
+
+/// What an operation keeps from others of its tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lock {
+    /// It holds the tenant, and leaves its database to a shared operation.
+    Tenant,
+    /// It uses the database, one at a time, and leaves the tenant to others.
+    Shared,
+    /// It holds the tenant and its database.
+    Exclusive,
+}
+
+/// What an operation is to make true of its tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum DesiredChange {
+    /// Its services may come from these; none: from where the fleet's default says.
+    Allowlist(Vec<Cidr>),
+    /// This password is the one in force.
+    Credential(NextCredential),
+}
+
+impl Kind {
+    /// What it keeps from other operations.
+    pub fn lock(self) -> Lock {
+        match self {
+            Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
+            Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
+            Kind::TrialLoad => Lock::Exclusive,
+            Kind::CheckDrift | Kind::Erase | Kind::PlanMove | Kind::Maintain => Lock::Shared,
+            Kind::Migrate | Kind::Move => Lock::Exclusive,
+            Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
+        }
+    }
+
+    /// Whether it keeps other operations from the tenant's database. A plan only reads the catalog.
+    pub(crate) fn locks_database(self) -> bool {
+        self.lock() != Lock::Tenant && self != Kind::PlanMove
+    }
+
+    /// Whether its tenant is not served while it is at work: then the tenant fails with it.
+    fn holds_its_tenant(self) -> bool {
+        matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
+    }
+
+    /// Whether it brings its tenant into being, so that undoing it takes the tenant away.
+    fn makes_its_tenant(self) -> bool {
+        self == Kind::Onboard
+    }
+}
+
+/// Where it stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    Running,
+    Undoing,
+    Done,
+    Undone,
+    Stuck,
+    /// Its turn has not come: nothing of it is begun.
+    Queued,
+}
+
+/// Something an operation may wait for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Wait {
+    /// Nothing is sent before this moment.
+    Until(Stamp),
+    /// Somebody must say yes.
+    Approval(String),
+    /// Clients must have heard of this revision.
+    Acknowledged(Revision),
+}
+
+impl Operation {
+    /// Whether nothing more will happen by itself.
+    pub fn has_ended(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    /// What it is in the middle of and why that is not turned back, if it is not: what was dropped is gone, and what was
+    /// published is in use.
+    fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
+        if let Some(task) = &self.task {
+            return task.workflow().stays_forward(self);
+        }
+        let is_done = |goal| {
+            let mut steps = self.steps.iter();
+            steps.any(|s| s.goal == goal && s.state == StepState::Done)
+        };
+        match self.kind {
+            Kind::Offboard => Some(("being offboarded", "offboarding cannot be taken back")),
+            Kind::Rotate if is_done(Goal::PublishCredential) => Some((
+                "being given a new credential",
+                "it is published and in use; it goes on until the former one is retired",
+            )),
+            _ => None,
+        }
+    }
+
+    /// The step that somebody must carry out now, and which way.
+    pub fn open_step(&self) -> Option<(&Step, Direction)> {
+        let direction = match self.status {
+            Status::Running => Direction::Forward,
+            Status::Undoing => Direction::Undo,
+            Status::Queued | Status::Done | Status::Undone | Status::Stuck => return None,
+        };
+        self.steps.get(self.cursor).map(|step| (step, direction))
+    }
+
+    /// Whether the open step has this goal, and goes forwards.
+    pub fn is_running(&self, goal: Goal) -> bool {
+        matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
+    }
+
+    /// Its first step with this goal.
+    pub fn step(&self, goal: Goal) -> Option<&Step> {
+        self.steps.iter().find(|step| step.goal == goal)
+    }
+
+    /// The group on which the step at its cursor runs.
+    pub fn group<'a>(&self, state: &'a State) -> Result<&'a Group, Refusal> {
+        let step = self.steps.get(self.cursor);
+        step.map_or(&Executor::Primary, |step| &step.executor).group(state, &self.tenant)
+    }
+
+    /// The backups that it reads, writes or deletes.
+    pub fn backups(&self) -> &[BackupRef] {
+        self.task.as_ref().map_or(&[], |task| task.backups())
+    }
+
+    /// An operation that has no steps yet.
+    fn queued(
+        state: &State,
+        at: Stamp,
+        actor: &str,
+        id: OperationId,
+        kind: Kind,
+        tenant: TenantId,
+        slug: Slug,
+    ) -> Operation {
+        Operation {
+            id,
+            kind,
+            status: Status::Queued,
+            steps: Vec::new(),
+            locks: vec![format!("tenant/{tenant}")],
+            tenant,
+            slug,
+            cursor: 0,
+            epoch: Epoch::default(),
+            reason: String::new(),
+            detail: String::new(),
+            actor: actor.to_owned(),
+            created: at,
+            ended: None,
+            parent: None,
+            children: Vec::new(),
+            wait: None,
+            wanted: None,
+            ends_all: false,
+            priority: Priority::Normal,
+            entered: Some(state.revision.next()),
+            modified: state.revision.next(),
+            task: None,
+        }
+    }
+}
+
+/// A new operation.
+pub(crate) struct NewOperation {
+    pub id: OperationId,
+    pub kind: Kind,
+    pub tenant: TenantId,
+    pub wanted: Option<DesiredChange>,
+    pub priority: Priority,
+}
+
+/// Opens an operation on a tenant that is there already; it begins when its turn comes, which may be now.
+pub(crate) fn open(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    opening: NewOperation,
+) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&opening.tenant)?.clone();
+    let group = state.group(&tenant.placement.group)?;
+    let change = Change::tenant(&tenant.id).with_operation(&opening.id);
+    let operation = Operation {
+        steps: steps(opening.kind, &group.primary),
+        epoch: group.epoch,
+        wanted: opening.wanted,
+        priority: opening.priority,
+        ..Operation::queued(state, at, actor, opening.id, opening.kind, tenant.id, tenant.slug)
+    };
+    enter(state, at, operation)?;
+    Ok(change)
+}
+
+/// Removes a tenant with an operation that has only the registry's own step, and so is done at once.
+pub(crate) fn release_at_once(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    id: OperationId,
+    tenant: &Tenant,
+    proof: String,
+) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&id) {
+        return Err(Refusal::AlreadyExists(format!("operation {id}")));
+    }
+    let mut step = Step::new(Goal::Release, StepAssignee::Registry);
+    step.open(at);
+    step.proof.push(proof);
+    let mut operation = Operation {
+        status: Status::Running,
+        steps: vec![step],
+        ..Operation::queued(state, at, actor, id, Kind::Offboard, tenant.id.clone(), tenant.slug.clone())
+    };
+    state.remove_tenant(&tenant.id, at);
+    report::advance(state, at, &mut operation)?;
+    Ok(report::store(state, at, operation))
+}
+
+/// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.
+pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
+    let Some(primary) = state.groups.get(group).map(|g| StepAssignee::Agent(g.primary.clone())) else {
+        return;
+    };
+    let runs_here = |state: &State, step: &Step, tenant: &TenantId| {
+        step.addressee != StepAssignee::Registry
+            && step.executor.group(state, tenant).is_ok_and(|g| g.name == *group)
+    };
+    let here =
+        state.open_operations().filter(|o| o.steps.iter().any(|step| runs_here(state, step, &o.tenant)));
+    for mut operation in here.cloned().collect::<Vec<_>>() {
+        let direction = operation.open_step().map(|(_, direction)| direction);
+        let steps = operation.steps.iter_mut().enumerate();
+        for (index, step) in steps.filter(|(_, step)| runs_here(state, step, &operation.tenant)) {
+            step.addressee = primary.clone();
+            // Under a new number, because an agent answers a known attempt from its journal.
+            if let Some(direction) = direction.filter(|_| index == operation.cursor) {
+                step.open_again(at, direction);
+                step.first_attempt += 1;
+            }
+        }
+        state.store_operation(operation);
+    }
+}
+
+/// Changes what an operation says of itself.
+pub(crate) fn edit(state: &mut State, id: &OperationId, edit: impl FnOnce(&mut Operation)) {
+    if let Some(known) = state.operations.get(id) {
+        let mut operation = Operation::clone(known);
+        edit(&mut operation);
+        state.store_operation(operation);
+    }
+}

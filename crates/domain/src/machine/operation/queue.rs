@@ -1,0 +1,482 @@
+//! The operation queue: an operation waits for its tenant, then for capacity on its server and region.
+//!
+//! ```text
+//! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(room)──► running
+//!                      └──(what it wants is not possible any more)──► undone
+//! ```
+//! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of capacity.
+//!
+//! Of those that could begin the most urgent one does, and of these the oldest.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::deleted;
+use crate::group::external::features::{self, Feature};
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::{Goal, Kind, Lock, Operation, Status, executor, report, task};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::online::{self, neighbours};
+use crate::tenant::credential::rotate;
+use crate::tenant::isolation::scan;
+use crate::tenant::{self, Tenant, allowlist};
+use crate::values::Name;
+
+/// Which of those that wait goes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Priority {
+    /// Somebody is in danger while it waits.
+    Urgent,
+    /// A person asked for it.
+    #[default]
+    Normal,
+    /// A schedule did.
+    Background,
+}
+
+impl Priority {
+    pub(crate) fn is_normal(&self) -> bool {
+        *self == Priority::Normal
+    }
+}
+
+/// How an order takes its turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SchedulingOptions {
+    /// It waits when another operation holds its tenant; otherwise it is refused.
+    pub queue: bool,
+    pub priority: Priority,
+}
+
+impl SchedulingOptions {
+    /// Nothing was said.
+    pub fn is_plain(&self) -> bool {
+        *self == SchedulingOptions::default()
+    }
+}
+
+/// How many operations are at work at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Limits {
+    /// On any one server.
+    pub per_server: u32,
+    /// In any one region.
+    pub per_region: u32,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { per_server: 8, per_region: 64 }
+    }
+}
+
+impl Limits {
+    /// What they may be on one server.
+    pub const PER_SERVER: std::ops::RangeInclusive<u32> = 1..=64;
+    /// The same of a region.
+    pub const PER_REGION: std::ops::RangeInclusive<u32> = 1..=1_000;
+}
+
+/// Operations that may wait for their turn, in all.
+pub const QUEUED_MAX: usize = 10_000;
+/// Urgent ones that may wait beside them: a crowd keeps nobody in danger out.
+pub const QUEUED_URGENT_MAX: usize = 1_000;
+/// Of one tenant, behind the one that holds it.
+pub const QUEUED_PER_TENANT_MAX: usize = 8;
+/// Operations with a shared lock, such as backups, that run on one server. They do not count towards [`Limits`].
+pub const SHARED_PER_SERVER: u32 = 4;
+/// Its tenant is gone, or is in a state in which it makes no sense any more.
+pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
+
+/// An order to set the limits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetLimits {
+    pub limits: Limits,
+    /// What they were when they were read; unset: whatever they are.
+    pub instead_of: Option<Limits>,
+}
+
+/// Sets the limits, and begins what has room now. What is at work goes on.
+pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Change, Refusal> {
+    let Limits { per_server, per_region } = order.limits;
+    for (field, got, may_be) in
+        [("per_server", per_server, Limits::PER_SERVER), ("per_region", per_region, Limits::PER_REGION)]
+    {
+        if !may_be.contains(&got) {
+            let why = format!("is {got}; {} to {} are allowed", may_be.start(), may_be.end());
+            return Err(Refusal::field(field, why));
+        }
+    }
+    let are = state.cluster.operation_limits();
+    if order.instead_of.is_some_and(|read| read != are) {
+        let now = format!("{} per server, {} per region", are.per_server, are.per_region);
+        return Err(Refusal::EtagMismatch(now));
+    }
+    if order.limits == are {
+        return Ok(Change::none());
+    }
+    state.cluster.limits = Some(order.limits).filter(|limits| *limits != Limits::default());
+    begin_ready(state, at);
+    Ok(Change::of("operations/limits".to_owned()))
+}
+
+/// The pilot's word that an operation need not wait: whoever it waits for in its region is not heard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartOperation {
+    pub operation: OperationId,
+}
+
+/// Begins it if it has its tenant and its server has room, whatever else is at work in its region.
+pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result<Change, Refusal> {
+    let known = state.operations.get(&order.operation);
+    let Some(operation) = known.filter(|o| o.status == Status::Queued).map(|o| Operation::clone(o)) else {
+        return Ok(Change::none());
+    };
+    let load = Load::of(state, |_| true);
+    if waits_for_tenant(state, &operation)
+        || !matches!(load.full(state, &operation), None | Some(ExhaustedLimit::Region(_)))
+    {
+        return Err(Refusal::Fenced("its turn has not come".to_owned()));
+    }
+    let change = Change::tenant(&operation.tenant).with_operation(&operation.id);
+    begin(state, at, operation);
+    Ok(change)
+}
+
+/// Whether an order may have its tenant now: false when it is to wait behind what holds it.
+pub(crate) fn is_free(
+    state: &State,
+    tenant: &Tenant,
+    scheduling: SchedulingOptions,
+) -> Result<bool, Refusal> {
+    let Some(holder) = tenant.operation.clone() else {
+        return Ok(true);
+    };
+    if !scheduling.queue {
+        return Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: holder });
+    }
+    check_queue_capacity(state, &tenant.id).map(|()| false)
+}
+
+/// Refuses one more queued operation of a tenant that has as many as it may.
+pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    if queued_of(state, tenant).count() >= QUEUED_PER_TENANT_MAX {
+        return Err(Refusal::QueueFull { of: format!("tenant {tenant}"), max: QUEUED_PER_TENANT_MAX });
+    }
+    Ok(())
+}
+
+/// Writes a new operation down, and begins it if it is its turn. Nobody who waited can begin because it came.
+pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
+    if !waits_for_tenant(state, &operation) {
+        if Load::of(state, |_| true).full(state, &operation).is_none() {
+            begin(state, at, operation);
+            return Ok(());
+        }
+    } else {
+        pass_on(state, &operation);
+    }
+    let beside = match operation.priority {
+        Priority::Urgent => QUEUED_URGENT_MAX,
+        Priority::Normal | Priority::Background => 0,
+    };
+    if state.queued.len() >= QUEUED_MAX + beside {
+        return Err(Refusal::QueueFull { of: "the fleet".to_owned(), max: QUEUED_MAX });
+    }
+    let (id, preempted) = (operation.id.clone(), gives_way(state, &operation));
+    state.store_operation(operation);
+    preempted.map_or(Ok(()), |preempted| report::preempt(state, at, &preempted, &id))
+}
+
+/// The background operation that is using the database which this one needs. A restore must not wait for a drill.
+fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
+    if to.priority == Priority::Background || !to.kind.locks_database() {
+        return None;
+    }
+    let mut shared =
+        state.begun_operations().filter(|o| o.tenant == to.tenant && o.kind.lock() == Lock::Shared);
+    let found = shared.find(|o| o.priority == Priority::Background && o.status == Status::Running);
+    found.map(|operation| operation.id.clone())
+}
+
+/// What waits before a more urgent one is as urgent as that.
+fn pass_on(state: &mut State, behind: &Operation) {
+    let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
+    if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
+        state.store_operation(Operation { priority: behind.priority, ..slower });
+    }
+}
+
+/// What waits for its turn is urgent now.
+pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> Change {
+    operation.priority = Priority::Urgent;
+    operation.modified = state.revision.next();
+    let tenant = operation.tenant.clone();
+    let change = Change::tenant(&tenant).with_operation(&operation.id);
+    pass_on(state, &operation);
+    state.store_operation(operation);
+    go_on(state, at, &tenant);
+    change
+}
+
+/// Something of this tenant's holds no place any more: on to whoever waits for it.
+pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
+    if state.queued.is_empty() {
+        return;
+    }
+    hand_on(state, at, tenant);
+    begin_ready(state, at);
+}
+
+/// Those of a tenant that wait for their turn, the next one first.
+pub(crate) fn queued_of<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = &'a Operation> {
+    state.queued_operations().filter(move |o| &o.tenant == tenant)
+}
+
+/// Gives a tenant that nobody holds to the next one of its own. What is not possible any more ends.
+fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
+    loop {
+        let known = state.tenants.get(tenant);
+        if known.is_some_and(|known| known.operation.is_some()) {
+            return;
+        }
+        let needs_attention = |o: &&Operation| match (o.kind.lock(), &o.task) {
+            (Lock::Shared, Some(task)) => task.workflow().check(state, tenant).is_err(),
+            _ => true,
+        };
+        let Some(next) = queued_of(state, tenant).find(needs_attention).cloned() else {
+            return;
+        };
+        match hold(state, at, &next) {
+            Ok(()) => return,
+            Err(refusal) => {
+                let mut ended = next;
+                ended.reason = IMPOSSIBLE.to_owned();
+                ended.detail = refusal.to_string();
+                end_unbegun(state, at, ended);
+            }
+        }
+    }
+}
+
+/// The operation has its tenant, if that still makes sense.
+fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
+    if let Some(task) = &operation.task {
+        return task::hold(state, at, &operation.tenant, &operation.id, task);
+    }
+    if operation.kind == Kind::Allow {
+        // It may have waited for a move.
+        let tenant = state.tenant(&operation.tenant)?;
+        features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
+    }
+    let held = state.edit_tenant(&operation.tenant, at, |tenant| match operation.kind {
+        Kind::Offboard => tenant::hold_to_delete(tenant, &operation.id),
+        Kind::Scan => scan::hold(tenant, &operation.id),
+        Kind::Allow => allowlist::hold(tenant, &operation.id),
+        Kind::Rotate => rotate::hold(tenant, &operation.id, operation.wanted.as_ref()),
+        // An onboarding made its tenant, and holds it from there.
+        _ => Ok(()),
+    });
+    held.map(drop)
+}
+
+/// Nothing of it was begun, so there is nothing to take back.
+fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
+    operation.status = Status::Undone;
+    operation.ended = Some(at);
+    operation.locks.clear();
+    operation.wanted = None;
+    operation.modified = state.revision.next();
+    task::ended(state, at, &mut operation);
+    state.store_operation(operation);
+}
+
+/// Ends what waited in a copy that a registry was restored from: it may have been called off behind the copy, and
+/// nobody would have to be asked. What made its tenant goes on, and so does what only looks, mends or changes back.
+pub(crate) fn end_restored(state: &mut State, at: Stamp) {
+    // It may have finished after the copy was made. Repeating or undoing its steps would then replace live data.
+    let why = "it was open in the backup that the registry was restored from; check its tenant";
+    let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
+    report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
+    let queued: Vec<Operation> = state.queued_operations().cloned().collect();
+    for mut operation in queued {
+        let holds = holds_its_tenant(state, &operation);
+        if holds && operation.kind != Kind::Offboard {
+            continue;
+        }
+        if holds {
+            state.free_tenant(&operation.tenant, at);
+        }
+        operation.reason = "RESTORED".to_owned();
+        operation.detail =
+            "it waited for its turn in the copy; say it again if it is still wanted".to_owned();
+        end_unbegun(state, at, operation);
+    }
+}
+
+/// Where an operation works.
+fn location<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
+    let group = operation.group(state).ok()?;
+    Some((&group.primary, &group.region))
+}
+
+/// Whether others must wait for it. Who waits for people or for clients may do so for days.
+pub(crate) fn is_at_work(operation: &Operation) -> bool {
+    let step = operation.open_step().map(|(step, _)| step.goal);
+    step.is_some_and(|goal| goal != Goal::DrainClients) && !online::is_following(operation)
+}
+
+/// How many are at work on each server and in each region.
+#[derive(Default)]
+pub(crate) struct Load<'a> {
+    servers: BTreeMap<&'a Name, u32>,
+    regions: BTreeMap<&'a Name, u32>,
+    /// Operations with a shared lock on each server.
+    shared: BTreeMap<&'a Name, u32>,
+    /// The operation that is using each tenant's database.
+    databases: BTreeMap<TenantId, OperationId>,
+}
+
+impl<'a> Load<'a> {
+    /// Of those that count.
+    pub(crate) fn of(state: &'a State, counts: impl Fn(&Name) -> bool) -> Load<'a> {
+        let mut load = Load::default();
+        for operation in state.begun_operations() {
+            match is_at_work(operation) {
+                true => load.add(state, operation, &counts),
+                false => load.lock_database(operation),
+            }
+        }
+        load
+    }
+
+    /// One more.
+    pub(crate) fn add(&mut self, state: &'a State, operation: &Operation, counts: impl Fn(&Name) -> bool) {
+        self.lock_database(operation);
+        match location(state, operation) {
+            Some((server, _)) if operation.kind.lock() == Lock::Shared => {
+                *self.shared.entry(server).or_default() += 1
+            }
+            Some((server, region)) => {
+                *self.servers.entry(server).or_default() += 1;
+                *self.regions.entry(region).or_default() += u32::from(counts(server));
+            }
+            None => {}
+        }
+    }
+
+    fn lock_database(&mut self, operation: &Operation) {
+        if operation.kind.locks_database() && !neighbours::shares_database(operation) {
+            self.databases.insert(operation.tenant.clone(), operation.id.clone());
+        }
+    }
+
+    /// What an operation that holds its tenant has to wait for; none: nothing.
+    pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
+        let lock = operation.kind.lock();
+        if let Some(user) = self.databases.get(&operation.tenant).filter(|_| operation.kind.locks_database())
+        {
+            return Some(ExhaustedLimit::Database(user.clone()));
+        }
+        let (server, region) = location(state, operation)?;
+        if lock != Lock::Shared {
+            return self.full_at(state, server, region);
+        }
+        if let Some(holder) = state
+            .holder(&operation.tenant)
+            .filter(|o| o.kind.lock() == Lock::Exclusive && operation.kind.locks_database())
+            .filter(|o| !(neighbours::shares_database(o) && neighbours::runs_beside(operation.kind)))
+        {
+            return Some(ExhaustedLimit::Database(holder.id.clone()));
+        }
+        let is_full = self.shared.get(server).is_some_and(|count| *count >= SHARED_PER_SERVER);
+        is_full.then(|| ExhaustedLimit::Server(server.clone()))
+    }
+
+    /// Whether anything could begin anywhere.
+    fn has_capacity(&self, state: &'a State) -> bool {
+        let mut groups = state.groups.values();
+        state.groups.is_empty()
+            || groups.any(|group| self.full_at(state, &group.primary, &group.region).is_none())
+    }
+
+    fn full_at(&self, state: &State, server: &'a Name, region: &'a Name) -> Option<ExhaustedLimit> {
+        let limits = state.cluster.operation_limits();
+        let of = |load: &BTreeMap<&Name, u32>, name| load.get(name).copied().unwrap_or_default();
+        if of(&self.servers, server) >= limits.per_server {
+            return Some(ExhaustedLimit::Server(server.clone()));
+        }
+        (of(&self.regions, region) >= limits.per_region).then(|| ExhaustedLimit::Region(region.clone()))
+    }
+}
+
+/// What has as many at work as it may.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExhaustedLimit {
+    Server(Name),
+    Region(Name),
+    /// This operation has the tenant's database.
+    Database(OperationId),
+}
+
+/// Whether the operation that holds a tenant is begun.
+pub(crate) fn is_begun(state: &State, tenant: &TenantId) -> bool {
+    let is_held = state.tenants.get(tenant).is_some_and(|tenant| tenant.operation.is_some());
+    is_held && state.holder(tenant).is_none_or(|holder| holder.status != Status::Queued)
+}
+
+/// Whether it has its tenant.
+pub(super) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
+    let tenant = state.tenants.get(&operation.tenant);
+    tenant.is_some_and(|tenant| tenant.operation.as_ref() == Some(&operation.id))
+}
+
+/// Whether it waits for another operation to release its tenant.
+pub(crate) fn waits_for_tenant(state: &State, operation: &Operation) -> bool {
+    operation.kind.lock() != Lock::Shared && !holds_its_tenant(state, operation)
+}
+
+/// Begins all that have their tenant and room, in one pass.
+fn begin_ready(state: &mut State, at: Stamp) {
+    let mut load = Load::of(state, |_| true);
+    let mut ready = Vec::new();
+    let mut has_capacity = load.has_capacity(state);
+    for operation in state.queued_operations() {
+        // Thousands may wait, and this is asked whenever one has ended.
+        if !has_capacity {
+            break;
+        }
+        if !waits_for_tenant(state, operation) && load.full(state, operation).is_none() {
+            load.add(state, operation, |_| true);
+            ready.push(operation.clone());
+            has_capacity = load.has_capacity(state);
+        }
+    }
+    for operation in ready {
+        begin(state, at, operation);
+    }
+}
+
+/// Its turn has come. From here on nobody is sent to a tenant that is taken out.
+fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
+    neighbours::keep_on_source(state, &mut operation);
+    executor::assign(state, &mut operation);
+    task::begin(state, &mut operation);
+    if operation.kind == Kind::Offboard {
+        deleted::remember_status(state, &operation.tenant);
+        // It is there: the operation holds it.
+        let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);
+    }
+    operation.status = Status::Running;
+    if let Some(first) = operation.steps.first_mut() {
+        first.open(at);
+    }
+    operation.modified = state.revision.next();
+    state.store_operation(operation);
+}

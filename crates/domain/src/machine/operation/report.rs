@@ -1,0 +1,550 @@
+//! Advances an operation on a step's report, a timeout, a cancellation or a retry.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, OperationId, Stamp};
+use crate::machine::operation::task::{self, Next};
+use crate::machine::operation::{
+    Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepResult, StepState, Wait, executor,
+    queue,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::online::{neighbours, supervise, switch};
+use crate::tenant::credential::rotate;
+use crate::tenant::{self, allowlist};
+use crate::values::Name;
+
+/// An agent's word on one try at one step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub agent: Name,
+    pub operation: OperationId,
+    pub step: u32,
+    pub attempt: u32,
+    pub direction: Direction,
+    pub epoch: Epoch,
+    pub outcome: Outcome,
+    pub proof: Vec<String>,
+    pub error: String,
+    pub code: String,
+    pub schema_version: u32,
+    pub schema_checksum: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<StepResult>,
+}
+
+/// How a try ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done,
+    AlreadyTrue,
+    /// It may work another time.
+    Retry,
+    /// It will not.
+    Failed,
+}
+
+/// Tries before a step counts as failed.
+pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
+/// The same while an external server is lost or read-only. They last 40 s, in which its agent notices the outage; after
+/// that no attempt counts.
+const OUTAGE_ATTEMPTS_MAX: u32 = 10;
+/// Tries before a person must look at what cannot be taken back.
+pub const UNDO_ATTEMPTS_MAX: u32 = 20;
+/// Lines of proof kept of one step, and their length.
+pub const PROOF_LINES_MAX: usize = 64;
+/// Begins a line of proof that the user must see, although the step has succeeded.
+pub const WARNING: &str = "warning: ";
+/// The reason of an operation that a person cancelled.
+pub const CANCELLED: &str = "CANCELLED";
+/// The reason of a background operation that gave way to another one.
+pub const PREEMPTED: &str = "PREEMPTED";
+/// How the detail of a stuck one begins.
+const WAITS: &str = "waits for a person: ";
+/// The longest line of proof or error kept.
+pub const LINE_BYTES_MAX: usize = 400;
+/// The longest error kept since cluster version 9: that of a migration names a file, a line and PostgreSQL's message.
+const ERROR_BYTES_MAX: usize = 2_000;
+
+/// Whether a report would change nothing, because its attempt has ended. It then need not be proposed.
+pub fn is_counted(state: &State, report: &Report) -> bool {
+    let operation = state.operations.get(&report.operation);
+    operation.is_some_and(|operation| matches!(already_counted(operation, report), Ok(Some(_))))
+}
+
+/// Moves the operation on. A report that was counted already changes nothing; one of an older try is fenced.
+pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
+    let mut operation = find(state, &report.operation)?;
+    if let Some(counted) = already_counted(&operation, &report)? {
+        return Ok(counted);
+    }
+    let Some((step, direction)) = operation.open_step() else {
+        return Err(Refusal::OperationEnded(operation.id));
+    };
+    if step.addressee != StepAssignee::Agent(report.agent.clone()) {
+        return Err(Refusal::Fenced(format!("step {} is not this agent's", report.step)));
+    }
+    if (operation.cursor, step.attempt, direction) != (report.step as usize, report.attempt, report.direction)
+    {
+        return Err(Refusal::Fenced(format!(
+            "operation {} is at step {} attempt {}",
+            operation.id, operation.cursor, step.attempt
+        )));
+    }
+    let group = operation.group(state)?;
+    if report.epoch != group.epoch {
+        return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
+    }
+    // A switchover or an external server's outage interrupts steps, which is not their failure.
+    let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
+    if !is_success && state.is_server_unusable(&group.name) {
+        return Err(Refusal::Fenced(format!(
+            "the step starts again when the server of group {} is back",
+            group.name
+        )));
+    }
+    let on_standby = executor::standby_at_work(state, &operation).is_some();
+    if !(on_standby || state.is_primary(group, &report.agent))
+        || !(is_success || state.is_steady(&group.name))
+    {
+        return Err(Refusal::Fenced(format!("group {} is changing its primary", group.name)));
+    }
+
+    operation.wait = None;
+    let index = operation.cursor;
+    let step = &mut operation.steps[index];
+    if step.goal == Goal::FollowChanges && direction == Direction::Forward {
+        // Days of attempts would leave no room for the proof of the last one.
+        step.proof.clear();
+    }
+    step.proof.extend(report.proof.iter().map(|line| clip(line)));
+    step.proof.truncate(PROOF_LINES_MAX);
+    step.error = match state.cluster.version >= crate::cluster::version::RELEASE_0_1 {
+        true => clip_to(&report.error, ERROR_BYTES_MAX),
+        false => clip(&report.error),
+    };
+    match report.outcome {
+        Outcome::Done | Outcome::AlreadyTrue => {
+            if direction == Direction::Forward && step.goal == Goal::Migrate {
+                state.set_schema(&operation.tenant, at, report.schema_version, &report.schema_checksum)?;
+            }
+            if direction == Direction::Forward && step.goal == Goal::RetireLogin {
+                rotate::retired(state, &operation.tenant)?;
+            }
+            task::step_done(state, at, &mut operation, report.result)?;
+            let repeats = operation.task.as_ref().is_some_and(|task| task.workflow().repeats_step());
+            match direction {
+                Direction::Forward if repeats => operation.steps[index].reopen(at),
+                Direction::Forward => go_forward(state, at, &mut operation)?,
+                Direction::Undo => advance(state, at, &mut operation)?,
+            }
+        }
+        // Only the agent knows that nothing was swapped. After a timeout it may have been, so the swap is tried again.
+        Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
+            give_up(state, at, &mut operation, &report.code)?
+        }
+        Outcome::Failed if !on_standby => fail(state, at, &mut operation, &report.code)?,
+        Outcome::Retry | Outcome::Failed => again(state, at, &mut operation, &report.code)?,
+    }
+    Ok(store(state, at, operation))
+}
+
+/// Continues after a step's success as the operation's workflow decides.
+fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
+    let next = operation.task.as_ref().map(|task| task.workflow().next(state, operation));
+    match next {
+        None | Some(Next::Advance) => {}
+        Some(Next::Replace(steps)) => task::replace_steps(state, operation, steps)?,
+        Some(Next::Fail { code, error }) => {
+            operation.steps[operation.cursor].error = clip_to(&error, ERROR_BYTES_MAX);
+            return give_up(state, at, operation, code);
+        }
+    }
+    advance(state, at, operation)
+}
+
+/// The pilot's word that a try took too long.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Timeout {
+    pub operation: OperationId,
+    pub step: u32,
+    pub attempt: u32,
+    pub direction: Direction,
+}
+
+/// Counts the try as one that may work another time.
+pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, Refusal> {
+    let mut operation = find(state, &order.operation)?;
+    let here = operation.open_step().map(|(step, direction)| (operation.cursor, step.attempt, direction));
+    if here != Some((order.step as usize, order.attempt, order.direction)) {
+        return Ok(Change::none());
+    }
+    if switch::is_holding(&operation) {
+        return end_pause(state, at, operation);
+    }
+    let index = operation.cursor;
+    let step = &operation.steps[index];
+    let due = step.started.map(|s| s.plus_millis(step.timeout_ms));
+    let is_due = due.is_some_and(|due| at >= due);
+    if step.goal == Goal::DrainClients && (is_due || rotate::is_drained(state, &operation)) {
+        let proof = rotate::drained(state, &operation, step.timeout_ms);
+        operation.steps[index].proof = proof.iter().map(|line| clip(line)).collect();
+        operation.wait = None;
+        advance(state, at, &mut operation)?;
+        return Ok(store(state, at, operation));
+    }
+    if !state.is_steady(&operation.group(state)?.name) {
+        return Ok(Change::none());
+    }
+    if executor::has_lost_its_standby(state, &operation) {
+        operation.steps[index].error = "the standby is down or too far behind".to_owned();
+        again(state, at, &mut operation, "TIMEOUT")?;
+        return Ok(store(state, at, operation));
+    }
+    if !is_due {
+        return Err(Refusal::Fenced("the step has time left".to_owned()));
+    }
+    let step = &mut operation.steps[index];
+    step.error = format!("no report within {} s", step.timeout_ms / 1000);
+    again(state, at, &mut operation, "TIMEOUT")?;
+    Ok(store(state, at, operation))
+}
+
+/// Ends the pause of an online move that has had its time, whatever the state of its groups.
+fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
+    if supervise::is_finish_late(&operation, at) {
+        let index = operation.cursor;
+        operation.steps[index].error =
+            format!("the target showed no progress for {} s during the pause", supervise::FINISH_MS / 1000);
+        give_up(state, at, &mut operation, switch::SWITCH_FAILED)?;
+    } else if !supervise::expire_hold(&mut operation, at) {
+        return Ok(Change::none());
+    }
+    Ok(store(state, at, operation))
+}
+
+/// An order to turn an operation back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cancel {
+    pub operation: OperationId,
+    pub reason: String,
+}
+
+/// Undoes what has been done; of a stuck one, tries to undo it once more.
+/// Offboarding cannot be taken back: the data is going.
+pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Refusal> {
+    let mut operation = find(state, &order.operation)?;
+    if operation.has_ended() {
+        return Err(Refusal::OperationEnded(operation.id));
+    }
+    if operation.status == Status::Queued {
+        operation.reason = CANCELLED.to_owned();
+        operation.detail = clip(&order.reason);
+        end(state, at, &mut operation, Status::Undone);
+        return Ok(store(state, at, operation));
+    }
+    if let Some((state, why)) = operation.stays_forward() {
+        return Err(Refusal::WrongState {
+            tenant: operation.slug.to_string(),
+            state: state.to_owned(),
+            next: why.to_owned(),
+        });
+    }
+    if operation.status == Status::Undoing {
+        return Ok(Change::none());
+    }
+    operation.reason = CANCELLED.to_owned();
+    operation.detail = clip(&order.reason);
+    begin_undo(state, at, &mut operation)?;
+    Ok(store(state, at, operation))
+}
+
+/// Stops a running background operation, because another one needs its tenant's database.
+pub(crate) fn preempt(
+    state: &mut State,
+    at: Stamp,
+    id: &OperationId,
+    by: &OperationId,
+) -> Result<(), Refusal> {
+    let mut operation = find(state, id)?;
+    operation.reason = PREEMPTED.to_owned();
+    operation.detail = format!("operation {by} needed the database; the schedule starts this one again");
+    begin_undo(state, at, &mut operation)?;
+    store(state, at, operation);
+    Ok(())
+}
+
+/// Ends open operations where they are, without undoing anything, when their outcome cannot be known.
+pub(crate) fn abandon(state: &mut State, at: Stamp, why: &str, which: impl Fn(&Operation) -> bool) {
+    let chosen = state.open_operations().filter(|operation| which(operation));
+    for mut operation in chosen.cloned().collect::<Vec<_>>() {
+        operation.reason = "ABANDONED".to_owned();
+        why.clone_into(&mut operation.detail);
+        operation.wait = None;
+        operation.modified = state.revision.next();
+        end(state, at, &mut operation, Status::Stuck);
+        state.store_operation(operation);
+    }
+}
+
+/// An order to try again what a person has looked at.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retry {
+    pub operation: OperationId,
+    pub reason: String,
+}
+
+/// Opens the step that a stuck operation stands at once more, with all its tries, the way it was going.
+pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refusal> {
+    let mut operation = find(state, &order.operation)?;
+    if operation.has_ended() {
+        return Err(Refusal::OperationEnded(operation.id));
+    }
+    if operation.status != Status::Stuck {
+        return Err(Refusal::WrongState {
+            tenant: operation.slug.to_string(),
+            state: "being worked on".to_owned(),
+            next: "only a stuck operation is tried again by a person".to_owned(),
+        });
+    }
+    if operation.stays_forward().is_none() {
+        operation.detail = operation.detail.trim_start_matches(WAITS).to_owned();
+        begin_undo(state, at, &mut operation)?;
+    } else {
+        operation.status = Status::Running;
+        operation.reason = String::new();
+        operation.detail = String::new();
+        let index = operation.cursor;
+        operation.steps[index].reopen(at);
+        if operation.kind == Kind::Offboard {
+            state.set_status(&operation.tenant, at, tenant::Status::Deleting)?;
+        }
+    }
+    Ok(store(state, at, operation))
+}
+
+fn find(state: &State, id: &OperationId) -> Result<Operation, Refusal> {
+    state
+        .operations
+        .get(id)
+        .map(|known| Operation::clone(known))
+        .ok_or_else(|| Refusal::OperationNotFound(id.to_string()))
+}
+
+pub(crate) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> Change {
+    operation.modified = state.revision.next();
+    let tenant = operation.tenant.clone();
+    let change = Change::tenant(&tenant).with_operation(&operation.id);
+    let holds_slot = queue::is_at_work(&operation);
+    let before = state.operations.get(&operation.id).cloned();
+    state.store_operation(operation);
+    if let Some(before) = before {
+        neighbours::changed(state, at, &before);
+    }
+    if !holds_slot {
+        queue::go_on(state, at, &tenant);
+    }
+    change
+}
+
+/// A report is said again when its answer was lost: the second one changes nothing.
+fn already_counted(operation: &Operation, report: &Report) -> Result<Option<Change>, Refusal> {
+    let Some(step) = operation.steps.get(report.step as usize) else {
+        return Err(Refusal::Fenced(format!("operation {} has no step {}", operation.id, report.step)));
+    };
+    let behind = match (report.direction, operation.status) {
+        (Direction::Forward, Status::Running | Status::Done) => (report.step as usize) < operation.cursor,
+        (Direction::Forward, _) => true,
+        (Direction::Undo, Status::Undone) => true,
+        (Direction::Undo, _) => step.state == StepState::Undone,
+    };
+    let older = operation.cursor == report.step as usize && report.attempt < step.attempt;
+    Ok((behind || older || operation.has_ended()).then(Change::none))
+}
+
+/// The step at the cursor is done: on to the next, in whichever direction.
+pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
+    let index = operation.cursor;
+    operation.steps[index].ended = Some(at);
+    if operation.status == Status::Undoing {
+        operation.steps[index].state = StepState::Undone;
+        return walk_back(state, at, operation, index);
+    }
+    operation.steps[index].state = StepState::Done;
+    operation.cursor += 1;
+    let Some(next) = operation.steps.get_mut(operation.cursor) else {
+        end(state, at, operation, Status::Done);
+        return Ok(());
+    };
+    next.open(at);
+    if next.addressee == StepAssignee::Registry && next.goal != Goal::DrainClients {
+        settle(state, at, operation)?;
+        task::step_done(state, at, operation, None)?;
+        return advance(state, at, operation);
+    }
+    Ok(())
+}
+
+/// Carries out a step of the state machine's own.
+fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
+    match operation.steps[operation.cursor].goal {
+        Goal::Activate => state.set_status(&operation.tenant, at, tenant::Status::Active),
+        Goal::Release => {
+            state.remove_tenant(&operation.tenant, at);
+            Ok(())
+        }
+        Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
+        Goal::PublishCredential => rotate::publish(state, at, operation),
+        // Every other goal is an agent's; `steps` addresses it so.
+        _ => Ok(()),
+    }
+}
+
+/// Tries the step again a little later, up to its limit.
+fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
+    let undoing = operation.status == Status::Undoing;
+    let attempts_max = if undoing {
+        UNDO_ATTEMPTS_MAX
+    } else if let Some(attempts_max) = supervise::count_attempt(state, at, operation) {
+        attempts_max
+    } else if is_outage(code) && operation.group(state).is_ok_and(|g| state.is_external(&g.name)) {
+        OUTAGE_ATTEMPTS_MAX
+    } else {
+        FORWARD_ATTEMPTS_MAX
+    };
+    let primary = executor::standby_at_work(state, operation).map(|(group, _)| group.primary.clone());
+    let index = operation.cursor;
+    let step = &mut operation.steps[index];
+    if let Some(primary) = primary {
+        step.addressee = StepAssignee::Agent(primary);
+    }
+    if step.tries() >= attempts_max {
+        return fail(state, at, operation, code);
+    }
+    // 250 ms, 500 ms, 1 s … 8 s: short enough for a waiting person, long enough for a restart.
+    let pause_ms = 250u64 << step.tries().saturating_sub(1).min(5);
+    let begin = at.plus_millis(pause_ms);
+    step.open_again(begin, if undoing { Direction::Undo } else { Direction::Forward });
+    operation.wait = Some(Wait::Until(begin));
+    Ok(())
+}
+
+/// Whether a step's code means that the server is unreachable, stopping, starting or read-only.
+fn is_outage(code: &str) -> bool {
+    matches!(code, "CONNECTION" | "NOT_PRIMARY" | "25006")
+        || code.starts_with("08")
+        || code.starts_with("57P")
+}
+
+/// The step will not work: forwards that means back, backwards (and for what cannot go back) a person.
+fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
+    let index = operation.cursor;
+    let workflow = operation.task.as_ref().map(|task| task.workflow());
+    if let Some(warning) = workflow.and_then(|workflow| workflow.failure_warning(operation)) {
+        operation.steps[index].proof.push(format!("{WARNING}{warning}"));
+        operation.wait = None;
+        advance(state, at, operation)?;
+        operation.steps[index].state = StepState::Failed;
+        return Ok(());
+    }
+    let step = &operation.steps[index];
+    let detail = format!("{}: {}", step.goal.as_str(), step.error);
+    if operation.status == Status::Running && operation.stays_forward().is_none() {
+        return give_up(state, at, operation, code);
+    }
+    operation.detail = format!("{WAITS}{detail}");
+    if operation.reason.is_empty() {
+        operation.reason = "STEP_FAILED".to_owned();
+    }
+    operation.steps[index].state = StepState::Failed;
+    if operation.kind.holds_its_tenant() {
+        state.set_status(&operation.tenant, at, tenant::Status::Failed)?;
+    }
+    operation.status = Status::Stuck;
+    operation.wait = None;
+    Ok(())
+}
+
+/// Records why the step at the cursor failed, and starts undoing.
+fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
+    let step = &mut operation.steps[operation.cursor];
+    step.state = StepState::Failed;
+    operation.detail = format!("{}: {}", step.goal.as_str(), step.error);
+    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip(code) };
+    begin_undo(state, at, operation)
+}
+
+/// Turns at the cursor: that step may be half done, so it is undone too.
+fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
+    operation.status = Status::Undoing;
+    operation.wait = None;
+    let from = operation.cursor + 1;
+    walk_back(state, at, operation, from)
+}
+
+/// Opens the nearest step before `from` that leaves something; when there is none, absence is to be proved.
+fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usize) -> Result<(), Refusal> {
+    let proved = operation
+        .steps
+        .last()
+        .is_some_and(|last| last.goal == Goal::ProveAbsence && last.state == StepState::Undone);
+    if proved {
+        end(state, at, operation, Status::Undone);
+        return Ok(());
+    }
+    for index in (0..from).rev() {
+        let step = &mut operation.steps[index];
+        let is_skipped = operation.task.as_ref().is_some_and(|task| task.workflow().skips_undo(step.goal));
+        if step.goal.leaves_something() && !is_skipped {
+            step.open_undo(at);
+            operation.cursor = index;
+            return Ok(());
+        }
+        if matches!(step.state, StepState::Done | StepState::Open) {
+            step.state = StepState::Undone;
+        }
+    }
+    if !operation.kind.makes_its_tenant() {
+        end(state, at, operation, Status::Undone);
+        return Ok(());
+    }
+    let addressee = operation.steps[0].addressee.clone();
+    let mut proof = Step::new(Goal::ProveAbsence, addressee);
+    proof.open_undo(at);
+    operation.cursor = operation.steps.len();
+    operation.steps.push(proof);
+    Ok(())
+}
+
+pub(crate) fn end(state: &mut State, at: Stamp, operation: &mut Operation, status: Status) {
+    operation.status = status;
+    operation.ended = Some(at);
+    operation.locks.clear();
+    if operation.kind == Kind::Rotate {
+        // What was taken back is not kept, sealed as it is.
+        operation.wanted = None;
+    }
+    task::ended(state, at, operation);
+    match status {
+        Status::Undone if operation.kind.makes_its_tenant() => state.remove_tenant(&operation.tenant, at),
+        _ if queue::holds_its_tenant(state, operation) => state.free_tenant(&operation.tenant, at),
+        _ => {}
+    }
+}
+
+pub(crate) fn clip(text: &str) -> String {
+    clip_to(text, LINE_BYTES_MAX)
+}
+
+fn clip_to(text: &str, bytes_max: usize) -> String {
+    let mut end = text.len().min(bytes_max);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}

@@ -1,0 +1,399 @@
+//! The steps of an operation. Each has one goal, which its assignee checks, achieves and verifies.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Stamp;
+use crate::machine::operation::{Executor, Kind};
+use crate::values::Name;
+
+/// One step of an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    pub goal: Goal,
+    pub addressee: StepAssignee,
+    pub state: StepState,
+    /// Number of the try at work. With the direction it names one try for ever: it is never used again.
+    pub attempt: u32,
+    /// Number of the first try since the step was opened.
+    pub first_attempt: u32,
+    /// Highest number of a try back; undoing a second time goes on from here.
+    pub tried_back: u32,
+    pub started: Option<Stamp>,
+    pub ended: Option<Stamp>,
+    pub proof: Vec<String>,
+    pub error: String,
+    /// For a step that reports progress: how long it may go without any.
+    pub timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Executor::is_primary")]
+    pub executor: Executor,
+}
+
+/// What shall be true.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Goal {
+    CreateRoles,
+    CreateDatabase,
+    OpenDoors,
+    Migrate,
+    Seed,
+    Probe,
+    Activate,
+    CloseDoors,
+    DropDatabase,
+    DropRoles,
+    ProveAbsence,
+    Release,
+    /// Nothing that an audit finds keeps the tenant from being let in.
+    Audit,
+    /// The doors are open to whom the operation wants, and shut for everybody else.
+    ChangeDoors,
+    /// The tenant's own list is the one that was wanted.
+    KeepDoors,
+    /// The login that is not in use lets in with the next password.
+    PrepareLogin,
+    /// The next password is the one in force.
+    PublishCredential,
+    /// Nobody holds an earlier password, or the grace is over.
+    DrainClients,
+    /// The former login lets nobody in, and nobody is inside with it.
+    RetireLogin,
+    /// The backup is in its store, and was read back.
+    TakeBackup,
+    VerifyBackup,
+    DeleteBackups,
+    /// A side database is loaded and verified.
+    LoadDatabase,
+    /// A side database is the tenant's own, and the former one is kept.
+    SwapDatabase,
+    DropSideDatabase,
+    /// The operation's actor has received a dump.
+    ExportDatabase,
+    /// The tenant's database is one file closer to the target version.
+    ChangeSchema,
+    CheckDrift,
+    /// PostgreSQL refuses the tenant's writes, and serves its reads.
+    FreezeWrites,
+    /// Nothing was written since `FreezeWrites`, and nothing can be.
+    ConfirmFreeze,
+    /// The tenant is placed on the group that it moves to.
+    SwitchGroup,
+    /// The database that a tenant has left is kept under another name, and needs none of its roles.
+    RetireDatabase,
+    /// The step's proof lists how the tenant's database differs from a backup.
+    CompareBackup,
+    /// A lost group's server is restored and replayed next to the target's own.
+    RestoreServer,
+    /// The target runs that server in place of its own.
+    ReplaceServer,
+    /// The tenant's database in that server has the registry's credential.
+    AdoptDatabase,
+    /// The command of the operation's actor has migrated the database.
+    RunCommand,
+    /// The server and some stores hold nothing of a deleted tenant.
+    EraseTenant,
+    /// The source is inspected for obstacles to an online move.
+    PlanMove,
+    /// The source publishes the tenant's changes.
+    PublishChanges,
+    /// The source has no slot or publication of the move.
+    UnpublishChanges,
+    /// The copy has a temporary login and a position.
+    AdmitChanges,
+    /// The source is closed, and the copy has all of its changes.
+    FollowChanges,
+    /// The copy is the tenant's own database on the target.
+    FinishCopy,
+    /// An import's client has applied all of its source's changes to the copy.
+    ReceiveChanges,
+    /// The tenant's tables are vacuumed, analyzed or reindexed.
+    Maintain,
+}
+
+impl Goal {
+    /// All of them.
+    pub const ALL: [Goal; 46] = [
+        Goal::CreateRoles,
+        Goal::CreateDatabase,
+        Goal::OpenDoors,
+        Goal::Migrate,
+        Goal::Seed,
+        Goal::Probe,
+        Goal::Activate,
+        Goal::CloseDoors,
+        Goal::DropDatabase,
+        Goal::DropRoles,
+        Goal::ProveAbsence,
+        Goal::Release,
+        Goal::Audit,
+        Goal::ChangeDoors,
+        Goal::KeepDoors,
+        Goal::PrepareLogin,
+        Goal::PublishCredential,
+        Goal::DrainClients,
+        Goal::RetireLogin,
+        Goal::TakeBackup,
+        Goal::VerifyBackup,
+        Goal::DeleteBackups,
+        Goal::LoadDatabase,
+        Goal::SwapDatabase,
+        Goal::DropSideDatabase,
+        Goal::ExportDatabase,
+        Goal::ChangeSchema,
+        Goal::CheckDrift,
+        Goal::FreezeWrites,
+        Goal::ConfirmFreeze,
+        Goal::SwitchGroup,
+        Goal::RetireDatabase,
+        Goal::CompareBackup,
+        Goal::RestoreServer,
+        Goal::ReplaceServer,
+        Goal::AdoptDatabase,
+        Goal::RunCommand,
+        Goal::EraseTenant,
+        Goal::PlanMove,
+        Goal::PublishChanges,
+        Goal::UnpublishChanges,
+        Goal::AdmitChanges,
+        Goal::FollowChanges,
+        Goal::FinishCopy,
+        Goal::ReceiveChanges,
+        Goal::Maintain,
+    ];
+
+    /// Its name on the wire and on the operator's screen.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Goal::CreateRoles => "create_roles",
+            Goal::CreateDatabase => "create_database",
+            Goal::OpenDoors => "open_doors",
+            Goal::Migrate => "migrate",
+            Goal::Seed => "seed",
+            Goal::Probe => "probe",
+            Goal::Activate => "activate",
+            Goal::CloseDoors => "close_doors",
+            Goal::DropDatabase => "drop_database",
+            Goal::DropRoles => "drop_roles",
+            Goal::ProveAbsence => "prove_absence",
+            Goal::Release => "release",
+            Goal::Audit => "audit",
+            Goal::ChangeDoors => "change_doors",
+            Goal::KeepDoors => "keep_doors",
+            Goal::PrepareLogin => "prepare_login",
+            Goal::PublishCredential => "publish_credential",
+            Goal::DrainClients => "drain_clients",
+            Goal::RetireLogin => "retire_login",
+            Goal::TakeBackup => "take_backup",
+            Goal::VerifyBackup => "verify_backup",
+            Goal::DeleteBackups => "delete_backups",
+            Goal::LoadDatabase => "load_database",
+            Goal::SwapDatabase => "swap_database",
+            Goal::DropSideDatabase => "drop_side_database",
+            Goal::ExportDatabase => "export_database",
+            Goal::ChangeSchema => "change_schema",
+            Goal::CheckDrift => "check_drift",
+            Goal::FreezeWrites => "freeze_writes",
+            Goal::ConfirmFreeze => "confirm_freeze",
+            Goal::SwitchGroup => "switch_group",
+            Goal::RetireDatabase => "retire_database",
+            Goal::CompareBackup => "compare_backup",
+            Goal::RestoreServer => "restore_server",
+            Goal::ReplaceServer => "replace_server",
+            Goal::AdoptDatabase => "adopt_database",
+            Goal::RunCommand => "run_command",
+            Goal::EraseTenant => "erase_tenant",
+            Goal::PlanMove => "plan_move",
+            Goal::PublishChanges => "publish_changes",
+            Goal::UnpublishChanges => "unpublish_changes",
+            Goal::AdmitChanges => "admit_changes",
+            Goal::FollowChanges => "follow_changes",
+            Goal::FinishCopy => "finish_copy",
+            Goal::ReceiveChanges => "receive_changes",
+            Goal::Maintain => "maintain",
+        }
+    }
+
+    /// Whether going back over it leaves something to take away.
+    pub fn leaves_something(self) -> bool {
+        matches!(
+            self,
+            Goal::CreateRoles
+                | Goal::CreateDatabase
+                | Goal::OpenDoors
+                | Goal::ChangeDoors
+                | Goal::PrepareLogin
+                | Goal::CloseDoors
+                | Goal::LoadDatabase
+                | Goal::FreezeWrites
+                | Goal::RestoreServer
+                | Goal::AdoptDatabase
+                | Goal::PublishChanges
+                | Goal::FollowChanges
+                // The undo of these stops the work.
+                | Goal::TakeBackup
+                | Goal::VerifyBackup
+                | Goal::CompareBackup
+                | Goal::ExportDatabase
+                | Goal::ChangeSchema
+                | Goal::RunCommand
+                | Goal::CheckDrift
+                | Goal::ReceiveChanges
+                | Goal::Maintain
+        )
+    }
+
+    /// Whether it came after the first release, so that an agent lists it in its facts if it supports it.
+    pub fn must_be_announced(self) -> bool {
+        self as usize > Goal::RetireLogin as usize && !self.is_registrys()
+    }
+
+    fn is_registrys(self) -> bool {
+        matches!(
+            self,
+            Goal::Activate
+                | Goal::Release
+                | Goal::KeepDoors
+                | Goal::PublishCredential
+                | Goal::DrainClients
+                | Goal::SwitchGroup
+        )
+    }
+
+    pub(super) fn assignee(self, agent: &Name) -> StepAssignee {
+        match self.is_registrys() {
+            true => StepAssignee::Registry,
+            false => StepAssignee::Agent(agent.clone()),
+        }
+    }
+
+    fn timeout_ms(self) -> u64 {
+        match self {
+            Goal::Migrate | Goal::Seed => 600_000,
+            // One statement, such as an index build, shows no progress.
+            Goal::ChangeSchema | Goal::RunCommand => 24 * 3_600_000,
+            Goal::CheckDrift => 1_200_000,
+            Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
+            Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
+            Goal::CompareBackup | Goal::EraseTenant | Goal::Maintain => 600_000,
+            Goal::RestoreServer | Goal::ReplaceServer => 600_000,
+            Goal::PlanMove | Goal::PublishChanges | Goal::UnpublishChanges => 600_000,
+            Goal::FollowChanges | Goal::FinishCopy | Goal::ReceiveChanges => 600_000,
+            _ => 60_000,
+        }
+    }
+}
+
+/// Who carries a step out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum StepAssignee {
+    /// The state machine itself: done in the same change that reaches it.
+    Registry,
+    /// The agent of a member.
+    Agent(Name),
+}
+
+/// Where a step stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepState {
+    Waiting,
+    Open,
+    Done,
+    Failed,
+    Undoing,
+    Undone,
+}
+
+/// Which way an operation goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Direction {
+    Forward,
+    Undo,
+}
+
+impl Step {
+    /// A step that nobody has begun.
+    pub fn new(goal: Goal, addressee: StepAssignee) -> Step {
+        Step {
+            goal,
+            addressee,
+            state: StepState::Waiting,
+            attempt: 0,
+            first_attempt: 0,
+            tried_back: 0,
+            started: None,
+            ended: None,
+            proof: Vec::new(),
+            error: String::new(),
+            timeout_ms: goal.timeout_ms(),
+            executor: Executor::Primary,
+        }
+    }
+
+    /// Begins the first try forwards.
+    pub fn open(&mut self, at: Stamp) {
+        self.state = StepState::Open;
+        self.attempt = 1;
+        self.first_attempt = 1;
+        self.started = Some(at);
+        self.ended = None;
+    }
+
+    /// Begins the next try, in the direction it goes.
+    pub fn open_again(&mut self, at: Stamp, direction: Direction) {
+        self.attempt += 1;
+        if direction == Direction::Undo {
+            self.tried_back = self.attempt;
+        }
+        self.started = Some(at);
+    }
+
+    /// Begins the next try forwards, as if it were the first.
+    pub fn reopen(&mut self, at: Stamp) {
+        self.state = StepState::Open;
+        self.attempt += 1;
+        self.first_attempt = self.attempt;
+        self.started = Some(at);
+        self.ended = None;
+    }
+
+    /// How many tries were made since the step was opened.
+    pub fn tries(&self) -> u32 {
+        self.attempt + 1 - self.first_attempt
+    }
+
+    /// Begins to take it back, with a number that no earlier try had.
+    pub fn open_undo(&mut self, at: Stamp) {
+        self.state = StepState::Undoing;
+        self.attempt = self.tried_back + 1;
+        self.first_attempt = self.attempt;
+        self.tried_back = self.attempt;
+        self.started = Some(at);
+        self.ended = None;
+    }
+}
+
+/// The steps of a kind, in order.
+pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
+    let goals: &[Goal] = match kind {
+        Kind::Onboard => &[
+            Goal::CreateRoles,
+            Goal::CreateDatabase,
+            Goal::OpenDoors,
+            Goal::Migrate,
+            Goal::Seed,
+            Goal::Probe,
+            Goal::Audit,
+            Goal::Activate,
+        ],
+        Kind::Offboard => {
+            &[Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release]
+        }
+        Kind::Scan => &[Goal::Audit, Goal::Probe],
+        Kind::Allow => &[Goal::ChangeDoors, Goal::KeepDoors],
+        Kind::Rotate => &[Goal::PrepareLogin, Goal::PublishCredential, Goal::DrainClients, Goal::RetireLogin],
+        // The others choose their steps when they start.
+        _ => &[],
+    };
+    goals.iter().map(|goal| Step::new(*goal, goal.assignee(agent))).collect()
+}

@@ -1,0 +1,296 @@
+//! Operations that carry their own inputs and results. Each kind implements [`Workflow`] in its own module.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::{self, BackupRef};
+use crate::group::Group;
+use crate::group::external::features::{self, Feature};
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::{
+    Executor, Goal, Kind, Lock, Operation, SchedulingOptions, Step, executor, queue,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation;
+use crate::schema::migration;
+use crate::tenant::erasure;
+
+/// The inputs of an operation, and what its steps have returned so far.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Task {
+    Backup(backup::take::Take),
+    Delete(backup::deleted::FinalBackup),
+    Verify(backup::verify::Verify),
+    Expire(backup::retention::expire::Expire),
+    Restore(backup::restore::Restore),
+    Export(backup::export::Export),
+    Move(relocation::move_tenant::Move),
+    TrialLoad(relocation::trial::TrialLoad),
+    MoveBack(relocation::move_back::MoveBack),
+    Migrate(migration::migrate::Migrate),
+    CheckDrift(migration::drift::CheckDrift),
+    Template(migration::build_template::Template),
+    Erase(erasure::erase::Erase),
+    Trial(migration::trial::Trial),
+    PlanMove(relocation::online::plan::PlanMove),
+    Maintain(crate::tenant::maintenance::task::Maintain),
+}
+
+/// What a step returns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum StepResult {
+    BackupTaken(backup::take::Taken),
+    DatabaseLoaded(backup::restore::Loaded),
+    SchemaChanged(migration::migrate::Changed),
+    DriftChecked(migration::drift::Checked),
+    /// The restored server holds what was committed by then.
+    ServerReplaced(Stamp),
+    MovePlanned(relocation::online::plan::Plan),
+    /// The SCRAM verifier of the temporary login's password.
+    ChangesPublished(String),
+    /// The OIDs of the indexes that are invalid before a reindex.
+    InvalidIndexes(Vec<u32>),
+}
+
+/// How an operation goes on after a step has succeeded.
+pub(crate) enum Next {
+    Advance,
+    /// These take the place of the remaining steps.
+    Replace(Vec<(Goal, Executor)>),
+    /// The operation is undone.
+    Fail {
+        code: &'static str,
+        error: String,
+    },
+}
+
+/// Runs `$call` on whichever workflow a task holds.
+macro_rules! with_workflow {
+    ($task:expr, $workflow:ident => $call:expr) => {
+        match $task {
+            Task::Backup($workflow) => $call,
+            Task::Delete($workflow) => $call,
+            Task::Verify($workflow) => $call,
+            Task::Expire($workflow) => $call,
+            Task::Restore($workflow) => $call,
+            Task::Export($workflow) => $call,
+            Task::Move($workflow) => $call,
+            Task::TrialLoad($workflow) => $call,
+            Task::MoveBack($workflow) => $call,
+            Task::Migrate($workflow) => $call,
+            Task::CheckDrift($workflow) => $call,
+            Task::Template($workflow) => $call,
+            Task::Erase($workflow) => $call,
+            Task::Trial($workflow) => $call,
+            Task::PlanMove($workflow) => $call,
+            Task::Maintain($workflow) => $call,
+        }
+    };
+}
+
+/// What the engine asks of a kind of operation. In the hooks, `operation.task` may be `None`: it is `self`.
+pub(crate) trait Workflow {
+    /// Whether it can run. Asked when it is requested, and again when another operation releases its tenant.
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        state.tenant(tenant)?.check_has_database()
+    }
+
+    /// It leaves the queue.
+    fn begin(&mut self, _state: &State, _tenant: &TenantId) {}
+
+    /// The step at the cursor has succeeded, forwards or as an undo. Also carries out the registry's own steps.
+    fn step_done(
+        &mut self,
+        _state: &mut State,
+        _at: Stamp,
+        _operation: &Operation,
+        _result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Asked after `step_done`, of a step that went forwards. Here `operation.task` is set.
+    fn next(&self, _state: &State, _operation: &Operation) -> Next {
+        Next::Advance
+    }
+
+    /// The timeout of a step, if it is not the usual one.
+    fn timeout_ms(&self, _goal: Goal) -> Option<u64> {
+        None
+    }
+
+    /// If the operation goes on although its open step has failed: what the user must know of that.
+    fn failure_warning(&self, _operation: &Operation) -> Option<&'static str> {
+        None
+    }
+
+    /// Whether the step that has just succeeded has more to do, and runs again.
+    fn repeats_step(&self) -> bool {
+        false
+    }
+
+    /// It has ended, and its tenant is not released yet. The status is `Stuck` if it was abandoned, outcome unknown.
+    fn ended(&self, _state: &mut State, _at: Stamp, _operation: &Operation) {}
+
+    /// Whether the undo of this step is left out, because that of an earlier step covers it.
+    fn skips_undo(&self, _goal: Goal) -> bool {
+        false
+    }
+
+    /// If it cannot be undone any more: what the tenant is in the middle of, and why.
+    fn stays_forward(&self, _operation: &Operation) -> Option<(&'static str, &'static str)> {
+        None
+    }
+
+    /// The backups that it reads, writes or deletes. They do not expire, and its agent may open them.
+    fn backups(&self) -> &[BackupRef] {
+        &[]
+    }
+}
+
+impl Task {
+    pub(crate) fn workflow(&self) -> &dyn Workflow {
+        with_workflow!(self, workflow => workflow)
+    }
+
+    fn workflow_mut(&mut self) -> &mut dyn Workflow {
+        with_workflow!(self, workflow => workflow)
+    }
+
+    /// The backups that it reads, writes or deletes.
+    pub fn backups(&self) -> &[BackupRef] {
+        self.workflow().backups()
+    }
+}
+
+/// A new operation with a task.
+pub(crate) struct NewTask {
+    pub id: OperationId,
+    pub kind: Kind,
+    pub tenant: TenantId,
+    pub task: Task,
+    /// The first one is an agent's.
+    pub steps: Vec<(Goal, Executor)>,
+    /// An operation with a shared lock always queues.
+    pub turn: SchedulingOptions,
+}
+
+/// Opens an operation, if its task can run and the agents support its steps. It begins when it has its locks.
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&new.id) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", new.id)));
+    }
+    let erased = erasure::erase::operation_slug(state, &new.tenant).filter(|_| new.kind == Kind::Erase);
+    let slug = erased.map_or_else(|| backup::deleted::slug_of(state, &new.tenant).cloned(), Ok)?;
+    let mut steps: Vec<Step> = Vec::new();
+    let mut epoch = None;
+    for (goal, executor) in new.steps {
+        let group = executor.group(state, &new.tenant)?;
+        if matches!(goal, Goal::TakeBackup | Goal::ExportDatabase) {
+            features::require(state, &group.name, Feature::Backups, "tenant")?;
+        }
+        executor::check_supported(state, &group.primary, goal)?;
+        epoch.get_or_insert(group.epoch);
+        let mut step = new_step(goal, executor, group);
+        step.timeout_ms = new.task.workflow().timeout_ms(goal).unwrap_or(step.timeout_ms);
+        steps.push(step);
+    }
+    let is_shared = new.kind.lock() == Lock::Shared;
+    let holder = state.tenants.get(&new.tenant).and_then(|t| t.operation.as_ref());
+    if is_shared {
+        new.task.workflow().check(state, &new.tenant)?;
+        queue::check_queue_capacity(state, &new.tenant)?;
+    } else if holder != Some(&new.id) && queue::is_free(state, state.tenant(&new.tenant)?, new.turn)? {
+        hold(state, at, &new.tenant, &new.id, &new.task)?;
+    }
+    let change = Change::tenant(&new.tenant).with_operation(&new.id);
+    let resource = if is_shared { "database" } else { "tenant" };
+    let operation = Operation {
+        locks: match new.kind {
+            Kind::PlanMove => Vec::new(),
+            _ => vec![format!("{resource}/{}", new.tenant)],
+        },
+        steps,
+        epoch: epoch.unwrap_or_default(),
+        priority: new.turn.priority,
+        task: Some(Box::new(new.task)),
+        ..Operation::queued(state, at, actor, new.id, new.kind, new.tenant, slug)
+    };
+    queue::enter(state, at, operation)?;
+    Ok(change)
+}
+
+fn new_step(goal: Goal, executor: Executor, group: &Group) -> Step {
+    Step { executor, ..Step::new(goal, goal.assignee(&group.primary)) }
+}
+
+/// Replaces the steps after the cursor.
+pub(super) fn replace_steps(
+    state: &State,
+    operation: &mut Operation,
+    steps: Vec<(Goal, Executor)>,
+) -> Result<(), Refusal> {
+    operation.steps.truncate(operation.cursor + 1);
+    for (goal, executor) in steps {
+        let group = executor.group(state, &operation.tenant)?;
+        operation.steps.push(new_step(goal, executor, group));
+    }
+    Ok(())
+}
+
+/// Gives a free tenant to an operation, if its task can run.
+pub(super) fn hold(
+    state: &mut State,
+    at: Stamp,
+    tenant: &TenantId,
+    operation: &OperationId,
+    task: &Task,
+) -> Result<(), Refusal> {
+    task.workflow().check(state, tenant)?;
+    let held = state.edit_tenant(tenant, at, |tenant| {
+        tenant.operation = Some(operation.clone());
+        Ok(())
+    });
+    held.map(drop)
+}
+
+pub(super) fn begin(state: &State, operation: &mut Operation) {
+    if let Some(task) = &mut operation.task {
+        task.workflow_mut().begin(state, &operation.tenant);
+    }
+}
+
+pub(super) fn step_done(
+    state: &mut State,
+    at: Stamp,
+    operation: &mut Operation,
+    result: Option<StepResult>,
+) -> Result<(), Refusal> {
+    let Some(mut task) = operation.task.take() else {
+        return Ok(());
+    };
+    let done = task.workflow_mut().step_done(state, at, operation, result);
+    operation.task = Some(task);
+    done
+}
+
+pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
+    if let Some(task) = &operation.task {
+        task.workflow().ended(state, at, operation);
+    }
+    // Masking rules can take megabytes, and State holds many ended operations. A node of release 0.2 keeps them.
+    if state.cluster.version >= crate::cluster::version::RELEASE_0_3
+        && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
+        | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()
+        && let Some(masking) = masking
+    {
+        masking.rules.tables.clear();
+    }
+}
+
+/// The refusal of a report that lacks its step's result.
+pub(crate) fn missing_result() -> Refusal {
+    Refusal::field("result", "is required for this step")
+}

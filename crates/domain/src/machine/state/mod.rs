@@ -1,0 +1,535 @@
+//! The registry's replicated state. Cloning it is cheap.
+
+pub(crate) mod packed;
+pub mod pieces;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use crate::access::policy::{Policies, Resource};
+use crate::access::principal::{JoinToken, Principal, Validity};
+use crate::audit::Head;
+use crate::backup::{self, Catalog};
+use crate::cluster::registry_restore::RevisionBump;
+use crate::digest::{self, Hash};
+use crate::group::replication::{Phase, Replication};
+use crate::group::{Group, Region, config};
+use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, TenantId, TokenId};
+use crate::machine::operation::{self, Limits, Operation, Priority};
+use crate::machine::refusal::Refusal;
+use crate::machine::request::Requests;
+use crate::monitoring::alert::Alert;
+use crate::relocation;
+use crate::schema::migration::Migrations;
+use crate::schema::{Channel, ChunkHash, StoredChunk};
+use crate::secret::Sealed;
+use crate::tenant::credential::CredentialHolder;
+use crate::tenant::isolation::Finding;
+use crate::tenant::{Class, Status, Tenant, erasure};
+use crate::values::{Claim, Name};
+
+/// The registry's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct State {
+    pub revision: Revision,
+    /// The highest stamp applied.
+    pub clock: Stamp,
+    pub cluster: Cluster,
+    pub policy_rev: u64,
+    pub nodes: OrdMap<NodeId, Node>,
+    pub next_node: NodeId,
+    pub regions: OrdMap<Name, Region>,
+    pub groups: OrdMap<Name, Group>,
+    /// Shared, as operations are: a map copies its neighbours with each change.
+    #[serde(deserialize_with = "packed::tenants")]
+    pub tenants: OrdMap<TenantId, Arc<Tenant>>,
+    /// Ids that were used and never will be again.
+    pub tombstones: OrdMap<TenantId, Stamp>,
+    #[serde(deserialize_with = "packed::map")]
+    pub claims: OrdMap<Claim, TenantId>,
+    /// Which databases a group holds.
+    pub placed: OrdMap<Name, OrdSet<TenantId>>,
+    pub operations: OrdMap<OperationId, Arc<Operation>>,
+    /// Operations that are begun and have not ended.
+    pub open: OrdSet<OperationId>,
+    /// Operations whose turn has not come, in its order. Left out while there is none, as before there were turns.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub queued: OrdSet<(Priority, Revision, OperationId)>,
+    /// Ended operations by when they ended; the oldest leave for the archive.
+    pub ended: OrdSet<(Stamp, OperationId)>,
+    pub principals: OrdMap<String, Principal>,
+    pub tokens: OrdMap<TokenId, JoinToken>,
+    pub requests: Requests,
+    /// Last record of each audit shard.
+    #[serde(deserialize_with = "packed::map")]
+    pub heads: OrdMap<Arc<str>, Head>,
+    /// Revisions that never were. Left out while there are none: every State before the first restore is as it was.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaps: Vec<RevisionBump>,
+    /// What audits found, open and lately closed. Left out while there is none, as before there were any.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub findings: OrdMap<FindingId, Finding>,
+    /// Who was given a tenant's password. Left out while there is nobody, as before it was written down.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub holders: OrdMap<TenantId, Vec<CredentialHolder>>,
+    /// What somebody should know of, now and lately. Left out while there is nothing, as before there were alerts.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub alerts: OrdMap<AlertId, Alert>,
+    /// The webhook knows of every turn of an alert up to here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerts_told: Option<Revision>,
+    /// Pushed schema channels. Left out while empty, so that earlier states keep their hashes.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub schemas: OrdMap<Name, Arc<Channel>>,
+    /// The compressed content of their files. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub schema_chunks: OrdMap<ChunkHash, StoredChunk>,
+    /// The newest certificate issued to each agent, service and person, by principal. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub certificates: OrdMap<String, Validity>,
+    /// The PostgreSQL settings of groups. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub group_configs: OrdMap<Name, config::Config>,
+    /// The root CA's key and rotation. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::cluster::ca::Ca::is_empty")]
+    pub ca: crate::cluster::ca::Ca,
+    /// Requirements and attestations of encryption at rest. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::group::encryption::Encryption::is_empty")]
+    pub encryption: crate::group::encryption::Encryption,
+    /// Signed checkpoints of the audit logs, and the retention of records. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::audit::checkpoint::Checkpoints::is_empty")]
+    pub checkpoints: crate::audit::checkpoint::Checkpoints,
+    /// Change streams. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::stream::cdc::Cdc::is_empty")]
+    pub cdc: crate::stream::cdc::Cdc,
+    /// The groups that take no new tenants. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub cordoned: OrdSet<Name>,
+    /// The groups whose site works without the registry. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub offline_sites: OrdMap<Name, crate::group::offline::Site>,
+    /// The ICU locale of each tenant that has one. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub locales: OrdMap<TenantId, String>,
+    /// The settings of each tenant's database that has some. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub database_settings: OrdMap<TenantId, crate::tenant::database_settings::DatabaseSettings>,
+    /// The tenants whose connection limit or quota was changed. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub tenant_limits: OrdMap<TenantId, crate::tenant::limits::Limits>,
+    /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub shortages: OrdMap<Name, crate::group::usage::shortage::Shortage>,
+    /// Why the provider does not open the key ring, for each node where it does not. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub key_failures: OrdMap<NodeId, String>,
+    /// The members whose agents send no heartbeats. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub silent: OrdSet<Name>,
+    /// The damaged databases of each member that has some. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub damage: OrdMap<Name, crate::group::integrity::Damaged>,
+    /// The audit store, and the heads of members' chains. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::audit::store::AuditStore::is_empty")]
+    pub audit_store: crate::audit::store::AuditStore,
+    /// The regions' own audit stores. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::audit::store::regional::Regions::is_empty")]
+    pub audit_regions: crate::audit::store::regional::Regions,
+    /// The scheduled verification of the audit stores. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::audit::store::verification::Verification::is_empty")]
+    pub audit_verification: crate::audit::store::verification::Verification,
+    /// The sinks of each tenant's removed streams, also after the tenant was deleted. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub former_sinks: OrdMap<TenantId, OrdSet<crate::tenant::lineage::Destination>>,
+    /// Personal and read-only database logins. Some may have ended. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub logins: OrdMap<crate::ids::LoginId, crate::access::database_login::Login>,
+    /// Copies of tenants, and the keys of masked copies and exports in progress. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::backup::mask::Masks::is_empty")]
+    pub masks: crate::backup::mask::Masks,
+    /// The tenants that were erased. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub erasures: OrdMap<TenantId, erasure::erase::Erasure>,
+    /// The replication state of each group that has had a second member. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub replication: OrdMap<Name, Replication>,
+    /// The groups whose server a provider runs. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
+    /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub openings: OrdMap<Name, crate::group::opening::Opening>,
+    /// Access policies and approvals. Left out while unused.
+    #[serde(default, skip_serializing_if = "Policies::is_unused")]
+    pub policies: Policies,
+    /// The hosts that webhooks and sinks may use. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::stream::allowed_hosts::AllowedHosts::is_empty")]
+    pub allowed_hosts: crate::stream::allowed_hosts::AllowedHosts,
+    /// Webhooks and their events. Left out while there is no webhook.
+    #[serde(default, skip_serializing_if = "crate::stream::webhook::Webhooks::is_empty")]
+    pub webhooks: crate::stream::webhook::Webhooks,
+    /// The key ring. Left out until keys are first changed.
+    #[serde(default, skip_serializing_if = "crate::cluster::keys::Keys::is_empty")]
+    pub keys: crate::cluster::keys::Keys,
+    /// Where backups go. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub backup_stores: OrdMap<Name, backup::Store>,
+    /// The last test of each store that is about to be added or changed. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub store_checks: OrdMap<Name, backup::store::check::Check>,
+    /// The stores that are copies of others. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub store_copies: OrdMap<Name, backup::store::copy::StoreCopy>,
+    /// The policy of tenants that have none of their own. Left out while it is the built-in one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_policy: Option<backup::Policy>,
+    /// Each tenant's backups, also after it was deleted. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub backups: OrdMap<TenantId, Arc<Catalog>>,
+    /// Each group's WAL archives, oldest first. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub wal_archives: OrdMap<Name, Vec<backup::wal_archive::Archive>>,
+    /// Each group's last drain or recovery. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub evacuations: OrdMap<Name, Arc<relocation::evacuation::Evacuation>>,
+    /// Rollouts, and what is known of migrated tenants. Left out while empty.
+    #[serde(default, skip_serializing_if = "Migrations::is_empty")]
+    pub migrations: Migrations,
+    /// API tokens, sessions, and the people who use single sign-on. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::access::identity::Identities::is_empty")]
+    pub identities: crate::access::identity::Identities,
+    /// The open maintenance runs, and the latest that ended. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub maintenance: OrdMap<crate::ids::MaintenanceId, Arc<crate::tenant::maintenance::Run>>,
+}
+
+/// The cluster itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cluster {
+    pub name: String,
+    pub id: String,
+    /// Commands above this version are not proposed.
+    pub version: u32,
+    pub root_ca_pem: String,
+    pub issuing_chain_pem: String,
+    pub issuing_key: Option<Sealed>,
+    pub audit_key: Option<Sealed>,
+    /// Since when the holders of passwords are known. Unset unless the cluster was restored from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holders_since: Option<Stamp>,
+    /// How many operations may be at work at once, where it is not as by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
+}
+
+impl Cluster {
+    /// How many operations may be at work at once.
+    pub fn operation_limits(&self) -> Limits {
+        self.limits.unwrap_or_default()
+    }
+}
+
+/// A registry node on the roll.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Node {
+    pub id: NodeId,
+    pub api: String,
+    pub peer: String,
+    pub joined: Stamp,
+    /// As whom it has come back, while the others still need this id's vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<NodeId>,
+}
+
+/// Ended operations that stay in State.
+pub const ENDED_MAX: usize = 1_000;
+
+/// What a command touched; events and the audit record follow from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// False: the command was said before, or was true already. No revision, no record.
+    pub happened: bool,
+    pub resource: String,
+    pub tenant: Option<TenantId>,
+    pub operation: Option<OperationId>,
+    pub group: Option<Name>,
+}
+
+impl Change {
+    /// Nothing changed.
+    pub fn none() -> Change {
+        Change::default()
+    }
+
+    /// Something by this name changed.
+    pub fn of(resource: String) -> Change {
+        Change { happened: true, resource, ..Change::default() }
+    }
+
+    /// A tenant changed.
+    pub fn tenant(id: &TenantId) -> Change {
+        Change { tenant: Some(id.clone()), ..Change::of(["tenant/", id.as_str()].concat()) }
+    }
+
+    /// A group changed.
+    pub fn group(name: &Name) -> Change {
+        Change { group: Some(name.clone()), ..Change::of(format!("group/{name}")) }
+    }
+
+    /// An operation changed with it.
+    pub fn with_operation(mut self, id: &OperationId) -> Change {
+        self.operation = Some(id.clone());
+        self
+    }
+
+    /// A group changed with it.
+    pub fn with_group(mut self, name: &Name) -> Change {
+        self.group = Some(name.clone());
+        self
+    }
+
+    /// The shard of the audit log that records it.
+    pub(crate) fn shard(&self) -> String {
+        self.tenant.as_ref().map_or("fleet", TenantId::as_str).to_owned()
+    }
+}
+
+impl State {
+    /// Whether the registry was ever restored from a backup, and so may have forgotten what happened after it.
+    pub fn was_restored(&self) -> bool {
+        !self.leaps.is_empty()
+    }
+
+    /// The same on every node that has applied the same log.
+    pub fn hash(&self) -> Hash {
+        self.hash_in_pieces(|| {})
+    }
+
+    /// The same, for who has something to do between two pieces of it.
+    pub fn hash_in_pieces(&self, between: fn()) -> Hash {
+        digest::of_large(self, between)
+    }
+
+    /// The same without what a refused entry moves, too: the clock, and the memory of having answered.
+    pub fn content_hash(&self) -> Hash {
+        let content = State { clock: Stamp::default(), requests: Default::default(), ..self.clone() };
+        content.hash()
+    }
+
+    /// A tenant by its id.
+    pub fn tenant(&self, id: &TenantId) -> Result<&Tenant, Refusal> {
+        self.tenants.get(id).map(Arc::as_ref).ok_or_else(|| Refusal::TenantNotFound(id.to_string()))
+    }
+
+    /// A tenant by its id or slug.
+    pub fn find_tenant(&self, text: &str) -> Result<&Tenant, Refusal> {
+        let by_id = TenantId::parse(text).ok().and_then(|id| self.tenants.get(&id));
+        let by_slug = || {
+            let slug = crate::values::Slug::parse(text).ok()?;
+            self.tenants.get(self.claims.get(&Claim::Slug(slug))?)
+        };
+        by_id.or_else(by_slug).map(Arc::as_ref).ok_or_else(|| Refusal::TenantNotFound(text.to_owned()))
+    }
+
+    /// A group by its name.
+    pub fn group(&self, name: &Name) -> Result<&Group, Refusal> {
+        self.groups.get(name).ok_or_else(|| Refusal::GroupNotFound(name.to_string()))
+    }
+
+    /// The group that an agent serves.
+    pub fn group_of_agent(&self, agent: &Name) -> Option<&Group> {
+        self.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent))
+    }
+
+    /// A group's replication state, also if it has never had a standby.
+    pub fn replication_of(&self, group: &Group) -> Cow<'_, Replication> {
+        match self.replication.get(&group.name) {
+            Some(replication) => Cow::Borrowed(replication),
+            None => Cow::Owned(Replication::of_single_member(group)),
+        }
+    }
+
+    /// False from the start of an election until its winner admits clients.
+    pub fn has_primary(&self, group: &Name) -> bool {
+        self.replication.get(group).is_none_or(Replication::has_primary)
+    }
+
+    /// Whether a group has a primary that is not about to be replaced, or an external server that its agent can use.
+    /// Otherwise its steps wait, and their failures do not count.
+    pub fn is_steady(&self, group: &Name) -> bool {
+        let replication = self.replication.get(group);
+        replication.is_none_or(|r| r.phase == Phase::Steady) && !self.is_server_unusable(group)
+    }
+
+    /// Whether this agent is its group's primary now. Only its steps and checks count.
+    pub fn is_primary(&self, group: &Group, agent: &Name) -> bool {
+        group.primary == *agent && self.has_primary(&group.name)
+    }
+
+    /// How many databases a group holds.
+    pub fn databases_in(&self, group: &Name) -> usize {
+        self.placed.get(group).map_or(0, OrdSet::len)
+    }
+
+    /// Whether a group is some tenant's own. Such a tenant is alone there, so a group that holds more is nobody's:
+    /// placing asks this of every group, and must not go through all tenants for it.
+    pub fn has_dedicated(&self, group: &Name) -> bool {
+        let only = self.placed.get(group).filter(|held| held.len() == 1);
+        only.and_then(|held| self.tenants.get(held.get_min()?))
+            .is_some_and(|tenant| tenant.class == Class::Dedicated)
+    }
+
+    /// The operation that holds a tenant.
+    pub fn holder(&self, tenant: &TenantId) -> Option<&Operation> {
+        let held = self.tenants.get(tenant)?.operation.as_ref()?;
+        self.operations.get(held).map(Arc::as_ref)
+    }
+
+    /// Operations that have not ended; those whose turn has not come are the last.
+    pub fn open_operations(&self) -> impl Iterator<Item = &Operation> {
+        self.begun_operations().chain(self.queued_operations())
+    }
+
+    /// Operations that are begun and have not ended.
+    pub fn begun_operations(&self) -> impl Iterator<Item = &Operation> {
+        self.open.iter().filter_map(|id| self.operations.get(id).map(Arc::as_ref))
+    }
+
+    /// Operations whose turn has not come, the next one first.
+    pub fn queued_operations(&self) -> impl Iterator<Item = &Operation> {
+        let known = |id| self.operations.get(id).map(Arc::as_ref);
+        self.queued.iter().filter_map(move |(_, _, id)| known(id))
+    }
+
+    /// Writes an operation down, among the open ones or the ended ones.
+    pub(crate) fn store_operation(&mut self, operation: Operation) {
+        let queue_key = |operation: &Operation| {
+            let entered = operation.entered.unwrap_or_default();
+            (operation.priority, entered, operation.id.clone())
+        };
+        if let Some(former) = self.operations.get(&operation.id) {
+            self.queued.remove(&queue_key(former));
+        }
+        self.open.remove(&operation.id);
+        match operation.ended {
+            Some(ended) => {
+                self.ended.insert((ended, operation.id.clone()));
+            }
+            None if operation.status == operation::Status::Queued => {
+                self.queued.insert(queue_key(&operation));
+            }
+            None => {
+                self.open.insert(operation.id.clone());
+            }
+        }
+        self.operations.insert(operation.id.clone(), Arc::new(operation));
+    }
+
+    pub(crate) fn add_tenant(&mut self, tenant: Tenant) {
+        let mut placed = self.placed.get(&tenant.placement.group).cloned().unwrap_or_default();
+        placed.insert(tenant.id.clone());
+        self.placed.insert(tenant.placement.group.clone(), placed);
+        self.tenants.insert(tenant.id.clone(), Arc::new(tenant));
+    }
+
+    /// Removes a tenant whose absence was proved, and only then frees its claims.
+    pub(crate) fn remove_tenant(&mut self, id: &TenantId, at: Stamp) {
+        let Some(tenant) = self.tenants.get(id).cloned() else {
+            return;
+        };
+        backup::deleted::remember(self, at, &tenant);
+        if self.policies.are_in_force() {
+            let resource = Resource::of(self, &tenant);
+            self.policies.deleted.insert(id.clone(), resource);
+        }
+        crate::stream::cdc::remove_tenant(self, id);
+        self.tenants.remove(id);
+        for claim in tenant.claims.iter() {
+            self.claims.remove(claim);
+        }
+        if let Some(mut placed) = self.placed.get(&tenant.placement.group).cloned() {
+            placed.remove(id);
+            self.placed.insert(tenant.placement.group.clone(), placed);
+        }
+        self.holders.remove(id);
+        self.tenant_limits.remove(id);
+        let logins = std::mem::take(&mut self.logins).into_iter();
+        self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
+        self.locales.remove(id);
+        self.masks.copies.remove(id);
+        self.database_settings.remove(id);
+        self.migrations.remove_tenant(id);
+        crate::tenant::maintenance::remove_tenant(self, at, id);
+        self.tombstones.insert(id.clone(), at);
+    }
+
+    pub(crate) fn edit_tenant(
+        &mut self,
+        id: &TenantId,
+        at: Stamp,
+        edit: impl FnOnce(&mut Tenant) -> Result<(), Refusal>,
+    ) -> Result<Change, Refusal> {
+        let mut tenant = self.tenant(id)?.clone();
+        edit(&mut tenant)?;
+        tenant.updated = at;
+        tenant.modified = self.revision.next();
+        self.tenants.insert(id.clone(), Arc::new(tenant));
+        Ok(Change::tenant(id))
+    }
+
+    pub(crate) fn set_status(&mut self, id: &TenantId, at: Stamp, status: Status) -> Result<(), Refusal> {
+        self.edit_tenant(id, at, |tenant| {
+            tenant.status = status;
+            Ok(())
+        })
+        .map(drop)
+    }
+
+    /// Records that a tenant's database was swapped or moved: it is on this group, under the next placement number.
+    pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
+        let before = self.tenant(id)?.placement.group.clone();
+        crate::stream::cdc::database_replaced(self, id, before != *group);
+        self.placed.entry(before).or_default().remove(id);
+        self.placed.entry(group.clone()).or_default().insert(id.clone());
+        self.edit_tenant(id, at, |tenant| {
+            tenant.placement.group = group.clone();
+            tenant.placement.number = tenant.placement.number.next();
+            Ok(())
+        })
+        .map(drop)
+    }
+
+    pub(crate) fn set_schema(
+        &mut self,
+        id: &TenantId,
+        at: Stamp,
+        version: u32,
+        checksum: &str,
+    ) -> Result<(), Refusal> {
+        if checksum.len() > 128 {
+            return Err(Refusal::field("schema_checksum", "at most 128 characters are allowed"));
+        }
+        self.migrations.version_changed(id, version);
+        self.edit_tenant(id, at, |tenant| {
+            tenant.schema.applied = version;
+            tenant.schema.checksum = checksum.to_owned();
+            Ok(())
+        })
+        .map(drop)
+    }
+
+    /// The tenant's operation is over.
+    pub(crate) fn free_tenant(&mut self, id: &TenantId, at: Stamp) {
+        // A tenant that left with its operation has nothing to free.
+        let _ = self.edit_tenant(id, at, |tenant| {
+            tenant.operation = None;
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,86 @@
+//! Rewords, for display, messages that are stored in State.
+//!
+//! Refusals, the details of operations and the subjects of findings are hashed into State, so nodes of two releases must
+//! produce the same bytes. Their wording is therefore fixed, and is improved here on the way out. Audit records are shown
+//! as stored, because readers verify their hashes.
+
+use crate::tenant::isolation::NOBODYS;
+
+/// Phrases as stored, and as shown.
+const PHRASES: [(&str, &str); 15] = [
+    (
+        "a deleted tenant can be restored only from a backup",
+        "no WAL archive is known to hold this deleted tenant, so it can be restored only from a backup",
+    ),
+    ("has doors to change", "can have its allowlist changed"),
+    ("has room for a", "has capacity for a"),
+    ("waits for a person: ", "needs an operator: "),
+    (
+        "being worked on; only a stuck operation is tried again by a person",
+        "busy; only a stuck operation can be retried",
+    ),
+    ("offboarding cannot be taken back", "a deletion cannot be cancelled"),
+    (
+        "it is published and in use; it goes on until the former one is retired",
+        "the new one is already in use, so the rotation continues until the old one is retired",
+    ),
+    ("was drawn; ask again", "was generated; retry the request"),
+    ("leaked, nobody is waited for", "not waited for, because the credential leaked"),
+    ("nobody holds anything before v", "none holds a credential older than v"),
+    (
+        "it waited for its turn in the copy; say it again if it is still wanted",
+        "it was queued in the backup that the registry was restored from; start it again if you still need it",
+    ),
+    (
+        "it ended behind the snapshot, as the records of agents say",
+        "it ended after the snapshot was taken, according to the agents' records",
+    ),
+    ("nothing is left to look after", "a resolved alert needs no acknowledgement"),
+    (", which is over within a minute, exists already", " is still open; it resolves within a minute"),
+    ("is not known to know version", "has not reported that it supports version"),
+];
+
+/// Returns a stored message in the wording that users see.
+pub fn message(stored: &str) -> String {
+    let reword = |text: String, (old, new): &(&str, &str)| match text.contains(old) {
+        true => text.replace(old, new),
+        false => text,
+    };
+    PHRASES.iter().fold(stored.to_owned(), reword)
+}
+
+/// Returns the subject of a finding in the wording that users see.
+pub fn finding_subject(stored: &str) -> String {
+    match stored.strip_prefix(NOBODYS) {
+        Some(object) => format!("orphaned {object}"),
+        None => stored.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Refusal;
+
+    #[test]
+    fn stored_phrases_are_reworded_and_other_text_is_kept() {
+        let refusal = Refusal::AlreadyExists("the test al_1, which is over within a minute,".to_owned());
+        let cases = [
+            (refusal.to_string(), "the test al_1 is still open; it resolves within a minute"),
+            (
+                "waits for a person: drop_database: 55006".to_owned(),
+                "needs an operator: drop_database: 55006",
+            ),
+            ("column \"nobody's \" does not exist".to_owned(), "column \"nobody's \" does not exist"),
+        ];
+        for (stored, shown) in cases {
+            assert_eq!(message(&stored), shown);
+        }
+    }
+
+    #[test]
+    fn only_the_prefix_of_a_subject_is_reworded() {
+        assert_eq!(finding_subject("nobody's role t_1"), "orphaned role t_1");
+        assert_eq!(finding_subject("table nobody's notes"), "table nobody's notes");
+    }
+}

@@ -1,0 +1,412 @@
+//! The kinds of alert. Each has one severity, and a page of the same name that links to its runbook.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use crate::tenant::isolation::Severity;
+
+/// What is wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Kind {
+    /// An agent is not heard.
+    AgentSilent,
+    /// An instance's PostgreSQL does not answer its agent.
+    PostgresDown,
+    /// Services of active tenants do not come in.
+    TenantsNotReady,
+    /// Somebody may read or write what is not theirs.
+    IsolationFindingCritical,
+    /// One wall of two is weaker than it should be.
+    IsolationFindingWarning,
+    /// Nobody looks whether the walls stand.
+    IsolationAuditStale,
+    /// PostgreSQL is about to take no more writes.
+    TransactionIdsEnding,
+    /// Rows are not frozen as fast as transactions are made.
+    TransactionIdsAging,
+    /// Operations wait for a person.
+    OperationStuck,
+    /// Credentials are older than the schedule lets them be.
+    CredentialOverdue,
+    /// Somebody tries whether alerts arrive.
+    Test,
+    /// An election has not ended.
+    GroupWithoutPrimary,
+    /// The loss of the primary would not lead to an automatic failover.
+    NoSafeStandby,
+    /// A standby's agent or PostgreSQL does not answer.
+    StandbyDown,
+    /// A region has database servers and no backup store.
+    BackupStoreMissing,
+    /// Tenants have missed their scheduled backups.
+    BackupOverdue,
+    /// A backup could not be restored in a drill.
+    RestoreDrillFailed,
+    /// A rollout was paused by failures, or makes no progress.
+    RolloutStuck,
+    /// A disk of a member or a folder store is low on space, or will be full within a day.
+    DiskSpaceLow,
+    /// A disk has almost no space left, or will be full within two hours.
+    DiskAlmostFull,
+    /// Tenants have used four fifths of their quotas.
+    QuotaNearLimit,
+    /// Tenants have reached their quotas.
+    QuotaReached,
+    /// A server or a tenant uses nine tenths of its connections.
+    ConnectionsNearLimit,
+    /// A transaction has been open for half an hour.
+    LongTransaction,
+    /// Tenants' schemas differ from their versions'.
+    SchemaDrift,
+    /// Change streams are far behind their databases.
+    StreamLagging,
+    /// Change streams that should send do not.
+    StreamDown,
+    /// A group cannot archive its WAL or take a base backup.
+    WalArchiveStalled,
+    /// A WAL archive has a gap.
+    WalSegmentMissing,
+    /// Audit records have not been signed for two intervals.
+    AuditCheckpointOverdue,
+    /// A group's members have different versions of ICU or libc.
+    CollationVersionsDiffer,
+    /// A group that must be encrypted at rest has a member that is neither encrypted nor attested.
+    EncryptionMissing,
+    /// A restore, an undelete or a recovery failed.
+    RestoreFailed,
+    /// PostgreSQL's logging was changed on a member, or a change was not logged.
+    AuditLoggingChanged,
+    /// Some of a member's audit records were lost.
+    AuditLogGap,
+    /// A member's agent runs, and sends no audit reports.
+    AuditLogSilent,
+    /// A member's audit records do not reach the audit store.
+    AuditRecordsNotStored,
+    /// Audit records do not reach the SIEM.
+    AuditForwardingStalled,
+    /// A store's copy is not up to date.
+    BackupCopyBehind,
+    /// PostgreSQL's programs were replaced, and it has not been restarted.
+    RestartPending,
+    /// A change of keys does not complete, or a scheduled one does not begin.
+    KeyChangeStalled,
+    /// A webhook keeps failing, or has missed events.
+    WebhookFailing,
+    /// Databases on a member have damaged pages, tables or indexes.
+    DataDamaged,
+    /// Databases on a member have not been checked for damage for two intervals.
+    IntegrityCheckOverdue,
+    /// The provider does not open the key ring for a running node.
+    KeyProviderFailing,
+    /// Signed audit records are missing from the audit stores, or were changed.
+    AuditStoreDamaged,
+    /// The scheduled verification cannot read an audit store, or does not finish.
+    AuditStoreNotVerified,
+    /// The acting agent of an external group cannot use its server.
+    ExternalServerUnusable,
+    /// A spare agent of an external group could not take over.
+    SpareAgentDown,
+    /// Online moves do not catch up, or cannot switch.
+    MoveStalled,
+    /// A person has opened psql as superuser on a member.
+    EmergencyAccess,
+}
+
+impl Kind {
+    /// All of them; the worst are the first.
+    pub const ALL: [Kind; 51] = [
+        Kind::GroupWithoutPrimary,
+        Kind::AgentSilent,
+        Kind::PostgresDown,
+        Kind::ExternalServerUnusable,
+        Kind::TenantsNotReady,
+        Kind::DataDamaged,
+        Kind::KeyProviderFailing,
+        Kind::IsolationFindingCritical,
+        Kind::IsolationAuditStale,
+        Kind::AuditLoggingChanged,
+        Kind::AuditLogGap,
+        Kind::AuditStoreDamaged,
+        Kind::TransactionIdsEnding,
+        Kind::DiskAlmostFull,
+        Kind::QuotaReached,
+        Kind::BackupOverdue,
+        Kind::RestoreFailed,
+        Kind::RestoreDrillFailed,
+        Kind::WalArchiveStalled,
+        Kind::WalSegmentMissing,
+        Kind::BackupStoreMissing,
+        Kind::BackupCopyBehind,
+        Kind::NoSafeStandby,
+        Kind::StandbyDown,
+        Kind::SpareAgentDown,
+        Kind::RestartPending,
+        Kind::IsolationFindingWarning,
+        Kind::EmergencyAccess,
+        Kind::AuditLogSilent,
+        Kind::AuditRecordsNotStored,
+        Kind::AuditForwardingStalled,
+        Kind::EncryptionMissing,
+        Kind::CollationVersionsDiffer,
+        Kind::IntegrityCheckOverdue,
+        Kind::TransactionIdsAging,
+        Kind::DiskSpaceLow,
+        Kind::QuotaNearLimit,
+        Kind::ConnectionsNearLimit,
+        Kind::LongTransaction,
+        Kind::OperationStuck,
+        Kind::MoveStalled,
+        Kind::StreamDown,
+        Kind::StreamLagging,
+        Kind::RolloutStuck,
+        Kind::WebhookFailing,
+        Kind::SchemaDrift,
+        Kind::CredentialOverdue,
+        Kind::AuditCheckpointOverdue,
+        Kind::AuditStoreNotVerified,
+        Kind::KeyChangeStalled,
+        Kind::Test,
+    ];
+
+    /// Its name, for people, machines and runbooks.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::AgentSilent => "AgentSilent",
+            Kind::PostgresDown => "PostgresDown",
+            Kind::TenantsNotReady => "TenantsNotReady",
+            Kind::IsolationFindingCritical => "IsolationFindingCritical",
+            Kind::IsolationFindingWarning => "IsolationFindingWarning",
+            Kind::IsolationAuditStale => "IsolationAuditStale",
+            Kind::TransactionIdsEnding => "TransactionIdsEnding",
+            Kind::TransactionIdsAging => "TransactionIdsAging",
+            Kind::OperationStuck => "OperationStuck",
+            Kind::CredentialOverdue => "CredentialOverdue",
+            Kind::KeyChangeStalled => "KeyChangeStalled",
+            Kind::KeyProviderFailing => "KeyProviderFailing",
+            Kind::AuditStoreDamaged => "AuditStoreDamaged",
+            Kind::AuditStoreNotVerified => "AuditStoreNotVerified",
+            Kind::ExternalServerUnusable => "ExternalServerUnusable",
+            Kind::SpareAgentDown => "SpareAgentDown",
+            Kind::MoveStalled => "MoveStalled",
+            Kind::Test => "Test",
+            Kind::DataDamaged => "DataDamaged",
+            Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
+            Kind::DiskSpaceLow => "DiskSpaceLow",
+            Kind::DiskAlmostFull => "DiskAlmostFull",
+            Kind::QuotaNearLimit => "QuotaNearLimit",
+            Kind::QuotaReached => "QuotaReached",
+            Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
+            Kind::LongTransaction => "LongTransaction",
+            Kind::AuditLoggingChanged => "AuditLoggingChanged",
+            Kind::AuditLogGap => "AuditLogGap",
+            Kind::EmergencyAccess => "EmergencyAccess",
+            Kind::AuditLogSilent => "AuditLogSilent",
+            Kind::AuditRecordsNotStored => "AuditRecordsNotStored",
+            Kind::AuditForwardingStalled => "AuditForwardingStalled",
+            Kind::StreamDown => "StreamDown",
+            Kind::StreamLagging => "StreamLagging",
+            Kind::RolloutStuck => "RolloutStuck",
+            Kind::WebhookFailing => "WebhookFailing",
+            Kind::EncryptionMissing => "EncryptionMissing",
+            Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
+            Kind::AuditCheckpointOverdue => "AuditCheckpointOverdue",
+            Kind::SchemaDrift => "SchemaDrift",
+            Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
+            Kind::NoSafeStandby => "NoSafeStandby",
+            Kind::StandbyDown => "StandbyDown",
+            Kind::RestartPending => "RestartPending",
+            Kind::BackupStoreMissing => "BackupStoreMissing",
+            Kind::BackupCopyBehind => "BackupCopyBehind",
+            Kind::BackupOverdue => "BackupOverdue",
+            Kind::RestoreDrillFailed => "RestoreDrillFailed",
+            Kind::RestoreFailed => "RestoreFailed",
+            Kind::WalArchiveStalled => "WalArchiveStalled",
+            Kind::WalSegmentMissing => "WalSegmentMissing",
+        }
+    }
+
+    /// The cluster version from which it may be raised.
+    pub(crate) fn since(self) -> u32 {
+        match self {
+            Kind::AgentSilent
+            | Kind::CredentialOverdue
+            | Kind::IsolationAuditStale
+            | Kind::IsolationFindingCritical
+            | Kind::IsolationFindingWarning
+            | Kind::OperationStuck
+            | Kind::PostgresDown
+            | Kind::TenantsNotReady
+            | Kind::Test
+            | Kind::TransactionIdsAging
+            | Kind::TransactionIdsEnding => OLDEST,
+            Kind::BackupOverdue
+            | Kind::BackupStoreMissing
+            | Kind::GroupWithoutPrimary
+            | Kind::NoSafeStandby
+            | Kind::RestoreDrillFailed
+            | Kind::RolloutStuck
+            | Kind::SchemaDrift
+            | Kind::StandbyDown
+            | Kind::WalArchiveStalled
+            | Kind::WalSegmentMissing => RELEASE_0_1,
+            Kind::AuditCheckpointOverdue
+            | Kind::AuditForwardingStalled
+            | Kind::AuditLogGap
+            | Kind::AuditLogSilent
+            | Kind::AuditLoggingChanged
+            | Kind::AuditRecordsNotStored
+            | Kind::BackupCopyBehind
+            | Kind::CollationVersionsDiffer
+            | Kind::ConnectionsNearLimit
+            | Kind::DiskAlmostFull
+            | Kind::DiskSpaceLow
+            | Kind::EncryptionMissing
+            | Kind::KeyChangeStalled
+            | Kind::LongTransaction
+            | Kind::QuotaNearLimit
+            | Kind::QuotaReached
+            | Kind::RestartPending
+            | Kind::RestoreFailed
+            | Kind::StreamDown
+            | Kind::StreamLagging
+            | Kind::WebhookFailing => RELEASE_0_2,
+            Kind::AuditStoreDamaged
+            | Kind::AuditStoreNotVerified
+            | Kind::DataDamaged
+            | Kind::IntegrityCheckOverdue
+            | Kind::ExternalServerUnusable
+            | Kind::SpareAgentDown
+            | Kind::MoveStalled
+            | Kind::EmergencyAccess
+            | Kind::KeyProviderFailing => RELEASE_0_3,
+        }
+    }
+
+    /// How bad it is.
+    pub fn severity(self) -> Severity {
+        match self {
+            Kind::AgentSilent
+            | Kind::GroupWithoutPrimary
+            | Kind::PostgresDown
+            | Kind::TenantsNotReady
+            | Kind::DataDamaged
+            | Kind::KeyProviderFailing
+            | Kind::IsolationFindingCritical
+            | Kind::IsolationAuditStale
+            | Kind::AuditLoggingChanged
+            | Kind::AuditLogGap
+            | Kind::AuditStoreDamaged
+            | Kind::BackupOverdue
+            | Kind::RestoreDrillFailed
+            | Kind::DiskAlmostFull
+            | Kind::QuotaReached
+            | Kind::RestoreFailed
+            | Kind::WalArchiveStalled
+            | Kind::ExternalServerUnusable
+            | Kind::TransactionIdsEnding => Severity::Critical,
+            Kind::IsolationFindingWarning
+            | Kind::TransactionIdsAging
+            | Kind::NoSafeStandby
+            | Kind::StandbyDown
+            | Kind::RestartPending
+            | Kind::AuditLogSilent
+            | Kind::AuditRecordsNotStored
+            | Kind::AuditForwardingStalled
+            | Kind::OperationStuck
+            | Kind::DiskSpaceLow
+            | Kind::QuotaNearLimit
+            | Kind::ConnectionsNearLimit
+            | Kind::LongTransaction
+            | Kind::StreamDown
+            | Kind::StreamLagging
+            | Kind::RolloutStuck
+            | Kind::WebhookFailing
+            | Kind::SchemaDrift
+            | Kind::CollationVersionsDiffer
+            | Kind::EncryptionMissing
+            | Kind::IntegrityCheckOverdue
+            | Kind::CredentialOverdue
+            | Kind::AuditCheckpointOverdue
+            | Kind::AuditStoreNotVerified
+            | Kind::BackupStoreMissing
+            | Kind::BackupCopyBehind
+            | Kind::WalSegmentMissing
+            | Kind::KeyChangeStalled
+            | Kind::SpareAgentDown
+            | Kind::MoveStalled
+            | Kind::EmergencyAccess
+            | Kind::Test => Severity::Warning,
+        }
+    }
+
+    /// What it means, in a line.
+    pub fn summary(self) -> &'static str {
+        match self {
+            Kind::AgentSilent => {
+                "an agent has stopped sending heartbeats: its PostgreSQL server is unmanaged"
+            }
+            Kind::PostgresDown => {
+                "PostgreSQL does not respond to its agent: its tenants' databases are unavailable"
+            }
+            Kind::TenantsNotReady => "services cannot connect to the databases of active tenants",
+            Kind::IsolationFindingCritical => "tenant isolation is broken: a tenant's data may be exposed",
+            Kind::IsolationFindingWarning => "one layer of tenant isolation is weaker than it should be",
+            Kind::IsolationAuditStale => "the isolation check has not completed recently",
+            Kind::TransactionIdsEnding => {
+                "PostgreSQL will soon refuse writes to prevent transaction ID wraparound"
+            }
+            Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
+            Kind::AuditLoggingChanged => "PostgreSQL's audit logging was changed or bypassed",
+            Kind::AuditLogGap => "some of PostgreSQL's audit records were lost",
+            Kind::EmergencyAccess => "a person has opened psql as superuser on a member",
+            Kind::AuditLogSilent => "a member has stopped reporting PostgreSQL's audit records",
+            Kind::AuditRecordsNotStored => "PostgreSQL's audit records cannot be stored",
+            Kind::AuditForwardingStalled => "audit records cannot be forwarded to the SIEM",
+            Kind::OperationStuck => "operations are stuck and need an operator",
+            Kind::CredentialOverdue => "credentials are overdue for rotation",
+            Kind::DiskSpaceLow => "a disk is running out of space",
+            Kind::DiskAlmostFull => "a disk is about to be full: writes to it will fail",
+            Kind::QuotaNearLimit => "tenants' databases are close to their size quotas",
+            Kind::QuotaReached => "tenants' databases have reached their size quotas",
+            Kind::ConnectionsNearLimit => "a server or a tenant is running out of connections",
+            Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
+            Kind::WebhookFailing => "lifecycle events do not reach a webhook",
+            Kind::StreamDown => "change streams have failed or stopped: their sinks get no changes",
+            Kind::StreamLagging => "change streams are far behind their databases",
+            Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
+            Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
+            Kind::EncryptionMissing => "a group does not have the encryption at rest that is required of it",
+            Kind::CollationVersionsDiffer => {
+                "a group's members may sort text differently: a standby may give wrong results"
+            }
+            Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
+            Kind::KeyProviderFailing => {
+                "the key provider does not open the key ring: a node could not start again"
+            }
+            Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
+            Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
+            Kind::IntegrityCheckOverdue => "databases on a member have not been checked on schedule",
+            Kind::AuditStoreDamaged => {
+                "signed audit records are missing from the audit stores, or were changed"
+            }
+            Kind::AuditStoreNotVerified => "the audit stores cannot be verified: a loss would go unnoticed",
+            Kind::ExternalServerUnusable => {
+                "the agent cannot use its external server: operations, backups and checks have stopped"
+            }
+            Kind::SpareAgentDown => "a spare agent could not take over its external group",
+            Kind::MoveStalled => "online moves do not catch up, or cannot switch",
+            Kind::Test => "this is a test of alert delivery",
+            Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
+            Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
+            Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
+            Kind::RestartPending => "PostgreSQL was updated, and needs a restart",
+            Kind::BackupStoreMissing => "a region has no backup store",
+            Kind::BackupCopyBehind => "the copy of a backup store is not up to date",
+            Kind::BackupOverdue => "tenants have missed their scheduled backups",
+            Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
+            Kind::RestoreFailed => "a tenant could not be restored",
+            Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
+            Kind::WalSegmentMissing => "a WAL archive has a gap, and the times in it cannot be restored",
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! Names an alert's tenant and group, and states what is wrong in one sentence.
+//!
+//! Nothing here is stored. The stored alert has only ids, so it keeps no name of a tenant that is erased.
+
+use super::{Alert, Kind};
+use crate::backup::deleted;
+use crate::ids::{FindingId, TenantId};
+use crate::machine::state::State;
+use crate::tenant::isolation::Rule;
+use crate::tenant::readiness::Cause;
+use crate::values::{Name, Slug};
+
+/// Separates the count from the first item in the detail of an alert that covers several.
+pub(crate) const FIRST: &str = ", the first: ";
+/// The subject of `AuditLogGap` when checkpoints are missing from a store.
+pub const STORED_CHECKPOINTS: &str = "audit-checkpoints";
+/// How many tenants a message names after the first.
+const OTHERS_MAX: usize = 3;
+
+/// The tenant and the group that an alert is about.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Names {
+    /// The first one, if the alert covers several.
+    pub tenant: Option<TenantId>,
+    /// `None` once the registry has forgotten a deleted tenant. Messages then use the id.
+    pub slug: Option<Slug>,
+    /// The group that the subject is, or is a member of.
+    pub group: Option<Name>,
+    /// Each tenant that it lists, once, beginning with `tenant`.
+    pub all: Vec<NamedTenant>,
+}
+
+/// One of an alert's tenants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedTenant {
+    pub id: TenantId,
+    pub slug: Option<Slug>,
+}
+
+impl Names {
+    /// Makes messages name tenants only by their ids.
+    pub fn remove_slugs(&mut self) {
+        self.slug = None;
+        self.all.iter_mut().for_each(|tenant| tenant.slug = None);
+    }
+
+    /// Makes sure that a message names this tenant, if the alert lists it.
+    pub fn prefer(&mut self, tenant: &TenantId) {
+        self.all.sort_by_key(|one| one.id != *tenant);
+    }
+
+    /// Such as ", including bach-mai, viet-duc". Empty if only the first tenant is known.
+    fn others(&self) -> String {
+        let others = self.all.iter().filter(|one| Some(&one.id) != self.tenant.as_ref());
+        let names: Vec<&str> = others
+            .map(|one| one.slug.as_ref().map_or(one.id.as_str(), Slug::as_str))
+            .take(OTHERS_MAX)
+            .collect();
+        match names.len() {
+            0 => String::new(),
+            1 => format!(", including tenant {}", names[0]),
+            _ => format!(", including tenants {}", names.join(", ")),
+        }
+    }
+}
+
+/// What an alert's subject names. A group, a member and a channel may have the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Member,
+    Group,
+    Channel,
+    Store,
+    Region,
+    Webhook,
+    Registry,
+}
+
+impl Alert {
+    /// What the subject names.
+    pub fn subject_type(&self) -> Subject {
+        match self.kind {
+            Kind::DiskSpaceLow | Kind::DiskAlmostFull if self.subject.starts_with("store/") => Subject::Store,
+            Kind::AuditLogGap if self.subject == STORED_CHECKPOINTS => Subject::Registry,
+            Kind::AgentSilent
+            | Kind::PostgresDown
+            | Kind::StandbyDown
+            | Kind::SpareAgentDown
+            | Kind::IsolationFindingCritical
+            | Kind::IsolationFindingWarning
+            | Kind::IsolationAuditStale
+            | Kind::DiskSpaceLow
+            | Kind::DiskAlmostFull
+            | Kind::ConnectionsNearLimit
+            | Kind::LongTransaction
+            | Kind::AuditLoggingChanged
+            | Kind::AuditLogGap
+            | Kind::AuditLogSilent
+            | Kind::AuditRecordsNotStored
+            | Kind::EmergencyAccess
+            | Kind::DataDamaged
+            | Kind::IntegrityCheckOverdue => Subject::Member,
+            Kind::TenantsNotReady
+            | Kind::TransactionIdsEnding
+            | Kind::TransactionIdsAging
+            | Kind::OperationStuck
+            | Kind::CredentialOverdue
+            | Kind::GroupWithoutPrimary
+            | Kind::NoSafeStandby
+            | Kind::BackupOverdue
+            | Kind::RestoreDrillFailed
+            | Kind::RestoreFailed
+            | Kind::QuotaNearLimit
+            | Kind::QuotaReached
+            | Kind::StreamLagging
+            | Kind::StreamDown
+            | Kind::WalArchiveStalled
+            | Kind::WalSegmentMissing
+            | Kind::CollationVersionsDiffer
+            | Kind::EncryptionMissing
+            | Kind::RestartPending
+            | Kind::ExternalServerUnusable
+            | Kind::MoveStalled => Subject::Group,
+            Kind::RolloutStuck | Kind::SchemaDrift => Subject::Channel,
+            Kind::BackupCopyBehind => Subject::Store,
+            Kind::BackupStoreMissing => Subject::Region,
+            Kind::WebhookFailing => Subject::Webhook,
+            Kind::Test
+            | Kind::AuditCheckpointOverdue
+            | Kind::AuditForwardingStalled
+            | Kind::AuditStoreDamaged
+            | Kind::AuditStoreNotVerified
+            | Kind::KeyChangeStalled
+            | Kind::KeyProviderFailing => Subject::Registry,
+        }
+    }
+
+    /// Looks up its tenant and its group.
+    pub fn names(&self, state: &State) -> Names {
+        let tenant = match self.kind {
+            Kind::IsolationFindingCritical | Kind::IsolationFindingWarning => {
+                let first_word = self.first_item().split(' ').next();
+                let id = first_word.and_then(|word| FindingId::parse(word).ok());
+                id.and_then(|id| state.findings.get(&id)?.tenant.clone())
+            }
+            _ => self.item().tenant,
+        };
+        let subject = Name::parse(&self.subject).ok();
+        let group = match self.subject_type() {
+            Subject::Group => subject.and_then(|name| state.groups.get(&name)),
+            Subject::Member => subject.and_then(|name| state.group_of_agent(&name)),
+            _ => None,
+        };
+        let slug_of = |id: &TenantId| deleted::slug_of(state, id).ok().cloned();
+        let mut all: Vec<NamedTenant> = Vec::new();
+        for id in tenant.iter().chain(&self.tenants) {
+            if all.iter().all(|known| known.id != *id) {
+                let (id, slug) = (id.clone(), slug_of(id));
+                all.push(NamedTenant { id, slug });
+            }
+        }
+        Names {
+            slug: tenant.as_ref().and_then(slug_of),
+            all,
+            tenant,
+            group: group.map(|group| group.name.clone()),
+        }
+    }
+
+    /// Whether it affects only the tenants in `names`. Otherwise it may affect every tenant of its group or channel.
+    pub fn lists_all_tenants(&self, names: &Names) -> bool {
+        match self.count {
+            // One database's age stops the whole server.
+            _ if self.kind == Kind::TransactionIdsEnding => false,
+            0 | 1 => names.tenant.is_some(),
+            count => self.tenants.len() == count as usize,
+        }
+    }
+
+    /// What is wrong with whom, in one sentence.
+    pub fn message(&self, names: &Names) -> String {
+        let Some((problem, cause)) = self.problem_and_cause(names) else {
+            return self.general_message(names);
+        };
+        let cause = match cause.trim_end_matches(['.', ' ']) {
+            "" => String::new(),
+            cause => format!(": {cause}"),
+        };
+        let more = match self.count {
+            0 | 1 => String::new(),
+            count => format!(" (and {} more{})", count - 1, names.others()),
+        };
+        sentence(&format!("{problem}{cause}{more}"))
+    }
+
+    /// A sentence that uses nothing of the detail, and so names no tenant.
+    pub fn general_message(&self, names: &Names) -> String {
+        sentence(&format!("{}: {}", self.place(names), self.kind.summary()))
+    }
+
+    /// The subject with its noun, such as "member vn-2 of group vn-1".
+    fn place(&self, names: &Names) -> String {
+        let subject = &self.subject;
+        match (self.subject_type(), &names.group) {
+            (Subject::Member, Some(group)) => format!("member {subject} of group {group}"),
+            (Subject::Member, None) => format!("member {subject}"),
+            (Subject::Group, _) => format!("group {subject}"),
+            (Subject::Channel, _) => format!("channel {subject}"),
+            (Subject::Store, _) => format!("backup store {}", subject.trim_start_matches("store/")),
+            (Subject::Region, _) => format!("region {subject}"),
+            (Subject::Webhook, _) => format!("webhook {subject}"),
+            (Subject::Registry, _) => "the registry".to_owned(),
+        }
+    }
+
+    /// `None` if the sentence needs a tenant, and the detail names none.
+    #[rustfmt::skip]
+    fn problem_and_cause(&self, names: &Names) -> Option<(String, &str)> {
+        let (place, Item { object, rest, .. }) = (self.place(names), self.item());
+        let name = names.slug.as_ref().map(Slug::as_str).or(names.tenant.as_ref().map(TenantId::as_str));
+        let tenant = name.map(|name| format!("tenant {name}"));
+        let tenant = tenant.as_deref();
+        let of_tenant = tenant.map(|tenant| format!(" of {tenant}")).unwrap_or_default();
+        // The sentence has named the group already.
+        let after_group = rest.split_once(": ").map_or("", |(_, cause)| cause);
+        Some(match self.kind {
+            Kind::AgentSilent => (format!("the agent of {place} has stopped sending heartbeats"), ""),
+            Kind::PostgresDown => (format!("PostgreSQL on {place} does not respond to its agent"), ""),
+            Kind::StandbyDown => (format!("standby {place} is down"), after_group),
+            Kind::SpareAgentDown => (format!("spare {place} could not take over"), after_group),
+            Kind::ExternalServerUnusable => (format!("the external server of {place} cannot be used"), rest),
+            Kind::GroupWithoutPrimary => (format!("{place} has no primary, so its tenants cannot write"), rest),
+            Kind::NoSafeStandby => (format!("{place} cannot fail over automatically if it loses its primary"), ""),
+            Kind::RestartPending => (format!("PostgreSQL of {place} was updated and needs a restart {rest}"), ""),
+            Kind::TenantsNotReady => (format!("services cannot connect to {}", tenant?), explain(rest)),
+            Kind::IsolationFindingCritical => (format!("the isolation{of_tenant} is broken on {place}{}", finding(rest)), ""),
+            Kind::IsolationFindingWarning => (format!("the isolation{of_tenant} is weakened on {place}{}", finding(rest)), ""),
+            Kind::IsolationAuditStale => (format!("the isolation check on {place} has not completed recently"), ""),
+            Kind::TransactionIdsEnding => (
+                format!("{place} will soon refuse writes, because {} has unfrozen rows that are {rest}", tenant?),
+                "",
+            ),
+            Kind::TransactionIdsAging => (format!("{} has unfrozen rows that are {rest}", tenant?), ""),
+            Kind::OperationStuck => (format!("operation {object} of {} is stuck and needs an operator", tenant?), ""),
+            Kind::MoveStalled => (format!("the online move {object} of {} {rest}", tenant?), ""),
+            Kind::StreamDown | Kind::StreamLagging => (format!("change stream {object} of {} {rest}", tenant?), ""),
+            Kind::CredentialOverdue => (format!("the password of {} is overdue for rotation", tenant?), ""),
+            Kind::QuotaNearLimit | Kind::QuotaReached => (format!("{} {rest}", tenant?), ""),
+            Kind::LongTransaction => (format!("{} {rest} on {place}", tenant?), ""),
+            Kind::ConnectionsNearLimit => match tenant {
+                Some(tenant) => (format!("{tenant} {rest} on {place}"), ""),
+                None => (format!("{place} is running out of connections"), rest),
+            },
+            Kind::DiskSpaceLow => (format!("{place} is running out of disk space"), rest),
+            Kind::DiskAlmostFull => (format!("a disk of {place} is about to be full"), rest),
+            Kind::DataDamaged => (format!("data{of_tenant} is damaged on {place}"), rest),
+            Kind::IntegrityCheckOverdue => (format!("the integrity check{of_tenant} is overdue on {place}"), rest),
+            Kind::BackupOverdue => (format!("{} has missed its scheduled backup", tenant?), rest),
+            Kind::RestoreDrillFailed => (format!("a backup of {} could not be restored in a drill", tenant?), rest),
+            Kind::RestoreFailed => (format!("{} could not be restored", tenant?), rest),
+            Kind::BackupStoreMissing => (format!("{place} has no backup store"), rest),
+            Kind::BackupCopyBehind => (format!("{place} is not up to date with its original"), rest),
+            Kind::WalArchiveStalled => (format!("{place} cannot archive its WAL or take a base backup"), rest),
+            Kind::WalSegmentMissing => (format!("the WAL archive of {place} has a gap"), rest),
+            Kind::RolloutStuck => (format!("a rollout of {place} is stuck"), rest),
+            Kind::SchemaDrift => (format!("the schema of {} differs from what its migrations build", tenant?), rest),
+            Kind::CollationVersionsDiffer => (format!("the members of {place} may sort text differently"), rest),
+            Kind::EncryptionMissing => (format!("{place} lacks the required encryption at rest"), rest),
+            Kind::WebhookFailing => (format!("lifecycle events do not reach {place}"), rest),
+            Kind::AuditLoggingChanged => (format!("audit logging was changed or bypassed on {place}"), rest),
+            Kind::EmergencyAccess => (format!("a person has opened psql as superuser on {place}"), rest),
+            Kind::AuditLogGap => (format!("audit records of {place} were lost"), rest),
+            Kind::AuditLogSilent => (format!("{place} has stopped reporting PostgreSQL's audit records"), ""),
+            Kind::AuditRecordsNotStored => (format!("the audit records of {place} cannot be stored"), rest),
+            Kind::KeyProviderFailing => ("a registry node would not start again, because its key provider fails".to_owned(), rest),
+            Kind::AuditStoreNotVerified => ("the audit stores cannot be verified".to_owned(), rest),
+            Kind::AuditForwardingStalled
+            | Kind::AuditCheckpointOverdue
+            | Kind::AuditStoreDamaged
+            | Kind::KeyChangeStalled
+            | Kind::Test => (self.kind.summary().to_owned(), rest),
+        })
+    }
+
+    /// The detail without its count.
+    fn first_item(&self) -> &str {
+        match self.detail.split_once(FIRST) {
+            Some((count, first)) if self.count > 1 && count.parse::<u32>().is_ok() => first,
+            _ => &self.detail,
+        }
+    }
+
+    fn item(&self) -> Item<'_> {
+        match self.kind {
+            // A test's detail is an operator's note.
+            Kind::Test => Item::without_tenant(self.first_item()),
+            _ => Item::parse(self.first_item()),
+        }
+    }
+}
+
+/// The tenant that one item of a detail is about.
+pub(crate) fn tenant_of(item: &str) -> Option<TenantId> {
+    Item::parse(item).tenant
+}
+
+/// The parts of the first item of a detail.
+struct Item<'a> {
+    /// The id of an operation or a stream.
+    object: &'a str,
+    tenant: Option<TenantId>,
+    rest: &'a str,
+}
+
+impl<'a> Item<'a> {
+    /// An item about a tenant begins with `TENANT` or `OBJECT of TENANT`. An id further on is part of an error or of
+    /// an object's name, and may be another tenant's.
+    fn parse(whole: &'a str) -> Item<'a> {
+        let (object, text) = match whole.split_once(" of ") {
+            Some((object, text)) if !object.contains([' ', ':']) => (object, text),
+            _ => ("", whole),
+        };
+        let (id, rest) = text.split_once(' ').unwrap_or((text, ""));
+        match TenantId::parse(id.trim_end_matches(':')) {
+            Ok(tenant) => Item { object, tenant: Some(tenant), rest },
+            Err(_) => Item::without_tenant(whole),
+        }
+    }
+
+    fn without_tenant(rest: &'a str) -> Item<'a> {
+        Item { object: "", tenant: None, rest }
+    }
+}
+
+/// Turns `FINDING RULE SUBJECT` into the end of a sentence.
+fn finding(item: &str) -> String {
+    let mut words = item.splitn(3, ' ').skip(1);
+    match (words.next().and_then(Rule::parse), words.next()) {
+        (Some(rule), Some(subject)) => {
+            format!(", because {} (rule {rule} found \"{subject}\")", rule.cause())
+        }
+        _ => String::new(),
+    }
+}
+
+/// Spells out why a tenant is not ready. The stored label is a word or two.
+fn explain(label: &str) -> &str {
+    let causes = [
+        (Cause::Unreachable, "its server does not answer in time"),
+        (Cause::TurnedAway, "PostgreSQL refuses its login"),
+        (Cause::Full, "it or its server has no connection left"),
+        (Cause::Schema, "its schema version differs from the registry's"),
+        (Cause::Epoch, "its server has a later epoch than the registry"),
+    ];
+    let found = causes.into_iter().find(|(cause, _)| cause.as_str() == label);
+    found.map_or(label, |(_, explanation)| explanation)
+}
+
+/// One line with a capital letter and a full stop. An agent's error may have several lines.
+fn sentence(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+    if let Some(first) = line.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    line + "."
+}

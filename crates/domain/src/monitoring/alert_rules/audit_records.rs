@@ -1,0 +1,73 @@
+//! The alerts about PostgreSQL's audit records: gaps, changed logging, emergency access, and records that are not stored.
+
+use super::AlertEvaluation;
+use crate::audit::store::RESOURCE;
+use crate::audit::store::reports::{CAPABILITY, Reports, members};
+use crate::group::liveness::AgentLiveness;
+use crate::ids::Stamp;
+use crate::machine::state::State;
+use crate::monitoring::alert::Kind;
+
+/// Records that wait for longer raise an alert.
+const STALLED_MS: u64 = 30_000;
+/// A break keeps its alert open for as long as an agent reports a problem.
+const BREAK_MS: u64 = 3_600_000;
+
+/// Adds the alerts about auditing to an evaluation. Those of a member without a recent report stay as they are.
+pub fn evaluate(
+    evaluation: &mut AlertEvaluation,
+    state: &State,
+    reports: &Reports,
+    liveness: &AgentLiveness,
+    now: Stamp,
+) {
+    match &reports.forwarding {
+        None => evaluation.cannot_tell(Kind::AuditForwardingStalled, RESOURCE),
+        Some(Err(why)) => evaluation.say(Kind::AuditForwardingStalled, RESOURCE, why.clone()),
+        Some(Ok(())) => {}
+    }
+    for (member, is_providers) in members(state) {
+        if is_providers || !member.facts.steps.contains(CAPABILITY) {
+            continue;
+        }
+        let (name, report) = (member.name.as_str(), reports.of(&member.name, now));
+        let broken = state.audit_store.breaks.get(&member.name);
+        let broken = broken.filter(|broken| now.millis_since(broken.at) < BREAK_MS);
+        let mut gaps: Vec<String> = broken.map(|broken| broken.detail.clone()).into_iter().collect();
+        gaps.extend(report.iter().flat_map(|report| report.gaps.clone()));
+        if !gaps.is_empty() {
+            evaluation.say_all(Kind::AuditLogGap, name, &gaps);
+        }
+        let Some(report) = report else {
+            for kind in [
+                Kind::AuditLoggingChanged,
+                Kind::AuditLogGap,
+                Kind::AuditRecordsNotStored,
+                Kind::EmergencyAccess,
+            ] {
+                evaluation.cannot_tell(kind, name);
+            }
+            match liveness.hears(&member.name, now) {
+                true => evaluation.say(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
+                false => evaluation.cannot_tell(Kind::AuditLogSilent, name),
+            }
+            continue;
+        };
+        if !report.tampering.is_empty() {
+            evaluation.say_all(Kind::AuditLoggingChanged, name, &report.tampering);
+        }
+        if let Some(detail) = &report.emergency_access {
+            evaluation.say(Kind::EmergencyAccess, name, detail.clone());
+        }
+        // Without any store, BackupStoreMissing says what to do.
+        match report.stalled_since.filter(|_| !state.backup_stores.is_empty()) {
+            Some(since) if now.millis_since(since) >= STALLED_MS => {
+                let why = Some(report.error.as_str()).filter(|why| !why.is_empty());
+                let why = why.unwrap_or("the store has not answered");
+                evaluation.say(Kind::AuditRecordsNotStored, name, why.to_owned());
+            }
+            Some(_) => evaluation.cannot_tell(Kind::AuditRecordsNotStored, name),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,510 @@
+//! Plans which alerts to raise and resolve. An alert whose condition is unknown stays as it is.
+
+pub mod audit_records;
+pub mod backups;
+pub mod integrity;
+mod migrations;
+pub mod streams;
+pub mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::principal;
+use crate::audit;
+use crate::audit::store::verification;
+use crate::cluster::version::RELEASE_0_3;
+use crate::group::liveness::AgentLiveness;
+use crate::group::replication::failover;
+use crate::group::{Group, Member, MemberStatus};
+use crate::ids::{AlertId, Stamp, TenantId};
+use crate::machine::operation::Status as End;
+use crate::machine::state::State;
+use crate::machine::stored_text;
+use crate::monitoring::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
+use crate::monitoring::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, XID_BAD, XID_WARNING};
+use crate::relocation::online::supervise;
+use crate::tenant::counts::TenantCounts;
+use crate::tenant::credential::rotation_schedule;
+use crate::tenant::isolation::Severity;
+use crate::tenant::readiness::Unready;
+use crate::tenant::readiness::check_schedule::PROVED_MS;
+use crate::values::Name;
+
+/// An agent that is not heard for so long is worth waking somebody. It is counted by this leader's looks alone: of what was
+/// before, and of an agent that has just come, it knows nothing.
+const SILENT_MS: u64 = 60_000;
+/// PostgreSQL that is down is started again by its agent: that has so long.
+const DOWN_MS: u64 = 15_000;
+/// A provider's failover usually ends within this time.
+const PROVIDER_FAILOVER_MS: u64 = 60_000;
+/// An agent that has just begun has so long for its first round.
+const FIRST_ROUND_MS: u64 = 120_000;
+/// A script that sets up a region adds its store just after its first host has joined.
+const FIRST_STORE_MS: u64 = 15_000;
+/// Ages of transaction ids are told in steps: they change all the time.
+const XID_STEP: u64 = 50_000_000;
+/// A tenant may be away so long while something passes.
+const NOT_READY_MS: u64 = 60_000;
+/// An automatic restart after an update normally takes less.
+const RESTART_MS: u64 = 30_000;
+const KEY_CHANGE_MS: u64 = 3_600_000;
+/// A failing node checks every ten seconds, and an election in Vault takes less than this.
+const KEY_PROVIDER_MS: u64 = 30_000;
+/// The first change after a quiet time is overdue at once, and is normally signed within seconds.
+const CHECKPOINT_MS: u64 = 60_000;
+/// A stream pauses briefly for a switchover, or while its sink restarts.
+const STREAM_MS: u64 = 60_000;
+/// A move falls behind during a burst of writes, and a switch is called off during a long report.
+const MOVE_MS: u64 = 15 * 60_000;
+/// A pool may use all its connections during a burst.
+const CROWDED_MS: u64 = 60_000;
+/// A test is open so long.
+const TEST_MS: u64 = 30_000;
+/// What comes and goes is one alert: it is over when it was over for so long.
+const OVER_MS: u64 = 30_000;
+/// An open alert is told differently no more often.
+const RETOLD_MS: u64 = 60_000;
+/// Alerts in one report; the others come with the next.
+const REPORT_MAX: usize = 200;
+
+/// What the leader knows that is not in State.
+#[derive(Clone, Copy, Debug)]
+pub struct AlertInputs<'a> {
+    pub liveness: &'a AgentLiveness,
+    pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
+    /// Of the State that is looked at: while all is well no tenant is read.
+    pub census: &'a TenantCounts,
+}
+
+/// What one look finds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AlertEvaluation {
+    pub wrong: BTreeMap<AlertId, RaisedAlert>,
+    /// Nobody can tell, or something worse explains it.
+    pub unknown: BTreeSet<AlertId>,
+}
+
+/// What the looks before this one saw: the leader's memory.
+#[derive(Clone, Debug, Default)]
+pub struct AlertHistory {
+    wrong_since: BTreeMap<AlertId, Stamp>,
+    over_since: BTreeMap<AlertId, Stamp>,
+    last_reported: BTreeMap<AlertId, Stamp>,
+}
+
+/// Looks at everything.
+pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
+    let mut evaluation = AlertEvaluation::default();
+    let mut explained = instances(&mut evaluation, state, seen, now);
+    explained.extend(replication(&mut evaluation, state, seen, now));
+    for (group, detail) in crate::group::updates::alerts(state, now) {
+        evaluation.say(Kind::RestartPending, group.as_str(), detail);
+    }
+    let stalled = crate::cluster::keys::needs::overdue(state, now);
+    if !stalled.is_empty() {
+        evaluation.say_all(Kind::KeyChangeStalled, crate::cluster::keys::RESOURCE, &stalled);
+    }
+    let failures = crate::cluster::keys::provider_check::failures(state);
+    if !failures.is_empty() {
+        evaluation.say_all(Kind::KeyProviderFailing, crate::cluster::keys::RESOURCE, &failures);
+    }
+    for (webhook, detail) in crate::stream::webhook::alerts(state, now) {
+        evaluation.say(Kind::WebhookFailing, webhook.as_str(), detail);
+    }
+    if let Some(detail) = crate::audit::checkpoint::overdue(state, now) {
+        evaluation.say(Kind::AuditCheckpointOverdue, crate::audit::checkpoint::RESOURCE, detail);
+    }
+    if let Some(problems) = state.audit_verification.open_problems() {
+        evaluation.say(Kind::AuditStoreDamaged, audit::store::RESOURCE, problems.summary());
+    }
+    if let Some(why) = verification::unverified(state, now) {
+        evaluation.say(Kind::AuditStoreNotVerified, audit::store::RESOURCE, why);
+    }
+    findings(&mut evaluation, state);
+    not_ready(&mut evaluation, seen.census, &explained, now);
+    transaction_ids(&mut evaluation, state, seen, now);
+    stuck(&mut evaluation, state);
+    for (group, details) in supervise::stalled(state, seen.liveness, now) {
+        evaluation.say_all(Kind::MoveStalled, group.as_str(), &details);
+    }
+    for ((kind, channel), details) in migrations::evaluate(state, now) {
+        evaluation.say_all(kind, channel.as_str(), &details);
+    }
+    for (kind, subject, details) in backups::evaluate(state, now) {
+        evaluation.say_all(kind, subject.as_str(), &details);
+    }
+    for (kind, group, detail) in backups::of_wal_archives(state, now) {
+        evaluation.say(kind, group.as_str(), detail);
+    }
+    for group in state.groups.values() {
+        if let Some(detail) = crate::group::encryption::violation(state, group) {
+            evaluation.say(Kind::EncryptionMissing, group.name.as_str(), detail);
+        }
+        if let Some(detail) = crate::group::updates::software::collation_mismatch(group) {
+            evaluation.say(Kind::CollationVersionsDiffer, group.name.as_str(), detail);
+        }
+    }
+    for (kind, store, detail) in backups::of_store_copies(state, now) {
+        evaluation.say(kind, store.as_str(), detail);
+    }
+    overdue(&mut evaluation, state, seen.census, terms, now);
+    let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
+    for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {
+        evaluation.say(Kind::Test, &test.subject, test.detail.clone());
+    }
+    evaluation
+}
+
+impl AlertEvaluation {
+    pub(crate) fn say(&mut self, kind: Kind, subject: &str, detail: String) {
+        self.say_all(kind, subject, &[detail]);
+    }
+
+    /// Raises one alert for all of these. The caller puts the most severe first, since only its detail is kept.
+    pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
+        let tenants = details.iter().filter_map(|detail| alert::tenant_of(detail));
+        self.say_of_tenants(kind, subject, details, tenants);
+    }
+
+    fn say_of_tenants(
+        &mut self,
+        kind: Kind,
+        subject: &str,
+        details: &[String],
+        tenants: impl Iterator<Item = TenantId>,
+    ) {
+        let first = details.first().map_or("", String::as_str);
+        let raised = RaisedAlert {
+            kind,
+            subject: subject.to_owned(),
+            count: details.len() as u32,
+            tenants: match details.len() {
+                1 => Vec::new(),
+                _ => tenants.take(alert::TENANTS_MAX).collect(),
+            },
+            detail: match details.len() {
+                1 => first.to_owned(),
+                all => format!("{all}{}{first}", alert::FIRST),
+            },
+        };
+        self.wrong.insert(raised.id(), raised);
+    }
+
+    pub(crate) fn cannot_tell(&mut self, kind: Kind, subject: &str) {
+        self.unknown.insert(alert::id(kind, subject));
+    }
+}
+
+/// Agents and their PostgreSQL; the groups whose tenants' troubles are explained by them.
+fn instances<'a>(
+    evaluation: &mut AlertEvaluation,
+    state: &'a State,
+    seen: AlertInputs<'_>,
+    now: Stamp,
+) -> BTreeSet<&'a Name> {
+    let mut explained = BTreeSet::new();
+    for (group, member) in
+        state.groups.values().flat_map(|group| group.members.iter().map(move |member| (group, member)))
+    {
+        let agent = member.name.as_str();
+        if is_dismissed(state, group, &member.name) {
+            continue;
+        }
+        let heartbeat = seen.liveness.agents.get(&member.name);
+        let is_silent = !seen.liveness.hears(&member.name, now);
+        let is_down = member.status == MemberStatus::Down;
+        let is_external = state.is_external(&group.name);
+        if member.name != group.primary {
+            if is_external {
+                spare_agent(evaluation, group, member, is_silent);
+            } else if is_silent || is_down {
+                let what = if is_silent { "agent" } else { "PostgreSQL" };
+                let detail = format!("of group {}: its {what} does not answer", group.name);
+                evaluation.say(Kind::StandbyDown, agent, detail);
+            }
+            continue;
+        }
+        if is_silent {
+            evaluation.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
+        }
+        match (is_silent, is_down) {
+            // The subject is the group, so that the alert outlasts a handover.
+            (true, _) if is_external => {
+                evaluation.cannot_tell(Kind::ExternalServerUnusable, group.name.as_str())
+            }
+            (false, true) if is_external => {
+                let detail = format!("agent {agent}: {}", problem(member));
+                evaluation.say(Kind::ExternalServerUnusable, group.name.as_str(), detail);
+            }
+            (true, _) => evaluation.cannot_tell(Kind::PostgresDown, agent),
+            (false, true) => evaluation.say(Kind::PostgresDown, agent, format!("of group {}", group.name)),
+            (false, false) => {}
+        }
+        if is_silent || is_down {
+            explained.insert(&group.name);
+            evaluation.cannot_tell(Kind::IsolationAuditStale, agent);
+            continue;
+        }
+        let audited = heartbeat.and_then(|heartbeat| heartbeat.audited);
+        if audited.is_none_or(|audited| now.millis_since(audited) > PROVED_MS) {
+            evaluation.say(Kind::IsolationAuditStale, agent, format!("of group {}", group.name));
+        }
+    }
+    explained
+}
+
+/// A server that no agent can use has one alert, which is the group's.
+fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
+    let is_down = |member: &Member| member.status == MemberStatus::Down;
+    let (agent, name) = (spare.name.as_str(), &group.name);
+    if is_silent {
+        let detail = format!("of group {name}: it sends no heartbeats");
+        evaluation.say(Kind::SpareAgentDown, agent, detail);
+    } else if is_down(spare) && group.primary_member().is_some_and(is_down) {
+        evaluation.cannot_tell(Kind::SpareAgentDown, agent);
+    } else if is_down(spare) {
+        let detail = format!("of group {name}: {}", problem(spare));
+        evaluation.say(Kind::SpareAgentDown, agent, detail);
+    }
+}
+
+/// Why an external group's agent cannot use the server.
+fn problem(member: &Member) -> &str {
+    let reported = member.facts.external.as_ref().map(|server| server.problem.as_str());
+    reported.filter(|problem| !problem.is_empty()).unwrap_or("the server does not answer")
+}
+
+/// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
+fn replication<'a>(
+    evaluation: &mut AlertEvaluation,
+    state: &'a State,
+    seen: AlertInputs<'_>,
+    now: Stamp,
+) -> Vec<&'a Name> {
+    let mut without_primary = Vec::new();
+    for (name, replication) in &state.replication {
+        let Some(group) = state.groups.get(name) else {
+            continue;
+        };
+        if !replication.has_primary() {
+            let detail = format!("its last primary was {}", group.primary);
+            evaluation.say(Kind::GroupWithoutPrimary, name.as_str(), detail);
+            evaluation.cannot_tell(Kind::NoSafeStandby, name.as_str());
+            without_primary.push(name);
+            continue;
+        }
+        let is_up = |standby: &Name| {
+            let is_ready = group.standbys().any(|m| m.name == *standby && m.status == MemberStatus::Ready);
+            is_ready && seen.liveness.hears(standby, now)
+        };
+        if failover::is_expected(group, replication, now)
+            && !failover::can_fail_over(group, replication, is_up, now)
+        {
+            evaluation.say(Kind::NoSafeStandby, name.as_str(), format!("its primary is {}", group.primary));
+        }
+    }
+    without_primary
+}
+
+/// Nobody waits for an agent whose rights were taken away and that has nothing to look after.
+fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
+    let id = principal::agent_principal(state, agent);
+    let is_revoked = state.principals.get(&id).is_some_and(|principal| principal.revoked);
+    is_revoked && state.databases_in(&group.name) == 0
+}
+
+fn findings(evaluation: &mut AlertEvaluation, state: &State) {
+    type DetailsAndTenants = (Vec<String>, Vec<TenantId>);
+    let mut open: BTreeMap<(&Name, Severity), DetailsAndTenants> = BTreeMap::new();
+    for finding in state.findings.values().filter(|finding| finding.is_open()) {
+        let detail =
+            format!("{} {} {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
+        let (details, tenants) = open.entry((&finding.agent, finding.rule.severity())).or_default();
+        details.push(detail);
+        tenants.extend(finding.tenant.clone());
+    }
+    for ((agent, severity), (details, tenants)) in open {
+        let kind = match severity {
+            Severity::Critical => Kind::IsolationFindingCritical,
+            Severity::Warning => Kind::IsolationFindingWarning,
+        };
+        evaluation.say_of_tenants(kind, agent.as_str(), &details, tenants.into_iter());
+    }
+}
+
+fn not_ready(
+    evaluation: &mut AlertEvaluation,
+    census: &TenantCounts,
+    explained: &BTreeSet<&Name>,
+    now: Stamp,
+) {
+    let mut away: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    for tenant in census.unready() {
+        let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
+        if let Some(unready) = tenant.unready.as_deref().filter(is_long) {
+            let detail = format!("{} {}", tenant.id, unready.cause.as_str());
+            away.entry(&tenant.placement.group).or_default().push(detail);
+        }
+    }
+    for group in explained {
+        evaluation.cannot_tell(Kind::TenantsNotReady, group.as_str());
+    }
+    for (group, detail) in away.into_iter().filter(|(group, _)| !explained.contains(group)) {
+        evaluation.say_all(Kind::TenantsNotReady, group.as_str(), &detail);
+    }
+}
+
+fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertInputs<'_>, now: Stamp) {
+    let is_lately = |stats: &DatabaseMeasurements| now.millis_since(stats.at) <= MEASURED_MS;
+    let old = seen.stats.iter().filter(|(_, stats)| stats.xid_age >= XID_WARNING && is_lately(stats));
+    let mut oldest: BTreeMap<&Name, (u64, &TenantId)> = BTreeMap::new();
+    for (id, stats) in old {
+        let Some(tenant) = state.tenants.get(id) else {
+            continue;
+        };
+        let known = oldest.entry(&tenant.placement.group).or_insert((0, id));
+        *known = (*known).max((stats.xid_age, id));
+    }
+    for group in state.groups.values() {
+        let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
+        let name = group.name.as_str();
+        let Some(placed) = state.placed.get(&group.name).filter(|placed| !placed.is_empty()) else {
+            continue;
+        };
+        let Some(&(age, tenant)) = oldest.get(&group.name) else {
+            if !placed.iter().any(|id| seen.stats.get(id).is_some_and(is_lately)) {
+                evaluation.cannot_tell(ending, name);
+                evaluation.cannot_tell(aging, name);
+            }
+            continue;
+        };
+        let millions = age / XID_STEP * XID_STEP / 1_000_000;
+        let detail = format!("{tenant}: over {millions} million transactions old");
+        if age >= XID_BAD {
+            evaluation.say(ending, name, detail);
+            evaluation.cannot_tell(aging, name);
+        } else {
+            evaluation.say(aging, name, detail);
+        }
+    }
+}
+
+fn stuck(evaluation: &mut AlertEvaluation, state: &State) {
+    let mut stuck: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    for operation in state.begun_operations().filter(|operation| operation.status == End::Stuck) {
+        let Some(tenant) = state.tenants.get(&operation.tenant) else {
+            continue;
+        };
+        let detail = format!("{} of {}", operation.id, operation.tenant);
+        stuck.entry(&tenant.placement.group).or_default().push(detail);
+    }
+    for (group, detail) in stuck {
+        evaluation.say_all(Kind::OperationStuck, group.as_str(), &detail);
+    }
+}
+
+fn overdue(
+    evaluation: &mut AlertEvaluation,
+    state: &State,
+    census: &TenantCounts,
+    terms: AgeLimits,
+    now: Stamp,
+) {
+    // A tenth more than the schedule: what is at work on it is not late.
+    let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
+    let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    for tenant in rotation_schedule::overdue(state, census, now, late) {
+        overdue.entry(&tenant.placement.group).or_default().push(tenant.id.to_string());
+    }
+    for (group, details) in overdue {
+        evaluation.say_all(Kind::CredentialOverdue, group.as_str(), &details);
+    }
+}
+
+/// What of a look State does not know yet; none when it knows all.
+pub fn delta(
+    state: &State,
+    evaluation: &AlertEvaluation,
+    memory: &mut AlertHistory,
+    now: Stamp,
+) -> Option<ReportAlerts> {
+    memory.wrong_since.retain(|id, _| evaluation.wrong.contains_key(id));
+    let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
+    let lists_tenants = state.cluster.version >= RELEASE_0_3;
+    let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
+    for (id, wrong) in &evaluation.wrong {
+        let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
+        let delay = match wrong.kind {
+            Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
+            Kind::AuditLogSilent | Kind::AuditForwardingStalled => SILENT_MS,
+            Kind::SpareAgentDown => SILENT_MS,
+            Kind::ExternalServerUnusable => PROVIDER_FAILOVER_MS,
+            Kind::StreamDown => STREAM_MS,
+            Kind::MoveStalled => MOVE_MS,
+            Kind::RestartPending => RESTART_MS,
+            Kind::KeyChangeStalled => KEY_CHANGE_MS,
+            Kind::KeyProviderFailing => KEY_PROVIDER_MS,
+            Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
+            Kind::ConnectionsNearLimit => CROWDED_MS,
+            Kind::AuditCheckpointOverdue | Kind::AuditStoreNotVerified => CHECKPOINT_MS,
+            Kind::IsolationAuditStale => FIRST_ROUND_MS,
+            Kind::BackupStoreMissing => FIRST_STORE_MS,
+            _ => 0,
+        };
+        let is_news = match open(id) {
+            None => now.millis_since(since) >= delay,
+            Some(known) => {
+                let has_other_tenants = lists_tenants && known.tenants != wrong.tenants;
+                (known.detail != alert::clip(&wrong.detail) || has_other_tenants)
+                    && memory.may_retell(id, now)
+            }
+        };
+        if is_news {
+            raised.push((id, wrong));
+        }
+    }
+    let is_over =
+        |alert: &&Alert| !evaluation.wrong.contains_key(&alert.id) && !evaluation.unknown.contains(&alert.id);
+    let over: BTreeSet<&AlertId> = state
+        .alerts
+        .values()
+        .filter(|alert| alert.is_open())
+        .filter(is_over)
+        .map(|alert| &alert.id)
+        .collect();
+    memory.over_since.retain(|id, _| over.contains(id));
+    let is_over_long = |id: &&AlertId| {
+        let since = *memory.over_since.entry((*id).clone()).or_insert(now);
+        now.millis_since(since) >= OVER_MS
+    };
+    let resolved: Vec<AlertId> = over.into_iter().filter(is_over_long).take(REPORT_MAX).cloned().collect();
+
+    raised.sort_by_key(|(_, raised)| (raised.kind.severity(), raised.kind, &raised.subject));
+    let known = state.alerts.values().filter(|alert| alert.is_open()).count();
+    let mut capacity = OPEN_MAX.saturating_sub(known);
+    raised.retain(|(id, _)| {
+        let is_known = open(id).is_some();
+        let fits = is_known || capacity > 0;
+        capacity -= usize::from(fits && !is_known);
+        fits
+    });
+    raised.truncate(REPORT_MAX);
+    for (id, _) in &raised {
+        memory.last_reported.insert((*id).clone(), now);
+    }
+    let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
+    memory.last_reported.retain(|id, _| is_reported(id));
+    let mut order =
+        ReportAlerts { raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(), resolved };
+    if !lists_tenants {
+        order.raised.iter_mut().for_each(|raised| raised.tenants.clear());
+    }
+    (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
+}
+
+impl AlertHistory {
+    fn may_retell(&self, id: &AlertId, now: Stamp) -> bool {
+        let last_reported = self.last_reported.get(id);
+        last_reported.is_none_or(|last_reported| now.millis_since(*last_reported) >= RETOLD_MS)
+    }
+}

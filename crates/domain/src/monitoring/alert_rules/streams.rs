@@ -1,0 +1,51 @@
+//! The alerts about change streams that are down or lag.
+
+use std::collections::BTreeMap;
+
+use super::AlertEvaluation;
+use crate::ids::Stamp;
+use crate::machine::state::State;
+use crate::monitoring::alert::Kind;
+use crate::stream::cdc::report::Observations;
+use crate::stream::cdc::status::views;
+use crate::values::Name;
+
+const LAG_SECONDS: u64 = 300;
+const LAG_BYTES: u64 = 512 << 20;
+
+/// Adds the alerts about streams to an evaluation: one of each kind for a group.
+pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
+    let mut details: BTreeMap<(Kind, &Name), Vec<(bool, String)>> = BTreeMap::new();
+    for view in views(state, None) {
+        let (status, group) = (view.status(observations, now), &view.group.name);
+        let mut add = |kind: Kind, what: &str| {
+            let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
+            let all = details.entry((kind, group)).or_default();
+            // A stream that only waits is the least severe.
+            all.push((status.is_waiting(), detail));
+        };
+        if view.is_down(&status) {
+            // An alert's text is stored, so it leaves out the blocker, which changes.
+            let what = match status.is_waiting() {
+                true => "waiting; `reeve cdc status` names the blocker",
+                false => status.phase.as_str(),
+            };
+            add(Kind::StreamDown, what);
+        }
+        match status.observed {
+            Some(seen) if seen.lag_seconds >= LAG_SECONDS => {
+                add(Kind::StreamLagging, "over 5 minutes behind")
+            }
+            Some(seen) if seen.lag_bytes >= LAG_BYTES => {
+                add(Kind::StreamLagging, "over 512 MiB of WAL behind")
+            }
+            None if view.is_ordered() => evaluation.cannot_tell(Kind::StreamLagging, group.as_str()),
+            _ => {}
+        }
+    }
+    for ((kind, group), mut details) in details {
+        details.sort_by_key(|(is_waiting, _)| *is_waiting);
+        let details: Vec<String> = details.into_iter().map(|(_, detail)| detail).collect();
+        evaluation.say_all(kind, group.as_str(), &details);
+    }
+}

@@ -1,0 +1,143 @@
+//! The alerts about disks, quotas, connections and long transactions.
+//!
+//! Details hold no exact figures, since each change of a detail is written to the log.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::group::Group;
+use crate::group::usage::disk::{Disk, Level, Purpose};
+use crate::group::usage::{CAPABILITY, Load, Report, Reports, is_near_limit};
+use crate::ids::Stamp;
+use crate::machine::state::State;
+use crate::monitoring::alert::Kind;
+use crate::monitoring::alert_rules::AlertEvaluation;
+use crate::tenant::{Tenant, limits};
+use crate::values::Name;
+
+const LONG_TRANSACTION_S: u64 = 30 * 60;
+
+/// Adds these alerts to an evaluation. Those of a member without a recent report stay as they are.
+pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
+    // Many members may measure one store. It has one alert.
+    let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
+    for group in state.groups.values() {
+        for member in group.members.iter().filter(|m| m.facts.steps.contains(CAPABILITY)) {
+            let name = member.name.as_str();
+            let mut own = Vec::new();
+            for disk in reports.of(&member.name, now).iter().flat_map(|report| &report.disks) {
+                match &disk.purpose {
+                    Purpose::Store(store) => stores.entry(store).or_default().push(disk),
+                    Purpose::Data | Purpose::Wal => own.push(disk),
+                }
+            }
+            disks(evaluation, name, &own);
+
+            let report = reports.with_load(&member.name, now);
+            match report {
+                Some(report) => sessions(evaluation, state, group, name, report),
+                None => unknown(evaluation, [Kind::ConnectionsNearLimit, Kind::LongTransaction], name),
+            }
+            if member.name == group.primary {
+                quotas(evaluation, state, group, report);
+            }
+        }
+    }
+    for store in state.backup_stores.values().filter(|store| store.s3.is_none()) {
+        let measured = stores.remove(&store.name).unwrap_or_default();
+        disks(evaluation, &format!("store/{}", store.name), &measured);
+    }
+}
+
+fn disks(evaluation: &mut AlertEvaluation, subject: &str, disks: &[&Disk]) {
+    // Of equally bad ones, the first is named.
+    let levels = disks.iter().rev().filter_map(|disk| Some((disk.level()?, *disk)));
+    let Some((level, disk)) = levels.max_by_key(|(level, _)| *level) else {
+        return unknown(evaluation, [Kind::DiskSpaceLow, Kind::DiskAlmostFull], subject);
+    };
+    let percent = (u128::from(disk.free_bytes) * 100 / u128::from(disk.size_bytes)) + 1;
+    let forecast = match disk.full_in_s {
+        Some(..7_200) => ", and will be full within 2 hours",
+        Some(..86_400) => ", and will be full within a day",
+        _ => "",
+    };
+    let detail = format!("{} has under {percent} % free{forecast}", disk.purpose);
+    match level {
+        Level::Ok => {}
+        Level::Low => evaluation.say(Kind::DiskSpaceLow, subject, detail),
+        Level::Critical => evaluation.say(Kind::DiskAlmostFull, subject, detail),
+    }
+}
+
+fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, member: &str, report: &Report) {
+    let (mut crowded, mut long) = (Vec::new(), Vec::new());
+    if report.is_short_of_connections() {
+        let limit = report.connection_limit;
+        crowded.push(format!("the server uses 90 % or more of {limit} connections"));
+    }
+    let mut all: Vec<_> = hosted(state, group, report).collect();
+    // Those that have no connection left come first.
+    all.sort_by_key(|(tenant, load)| load.connections < tenant.connections_max);
+    for (tenant, load) in &all {
+        let (id, limit) = (&tenant.id, tenant.connections_max);
+        if is_near_limit(load.connections, limit) {
+            crowded.push(format!("{id} uses 90 % or more of {limit} connections"));
+        }
+    }
+    all.retain(|(_, load)| load.oldest_transaction_s >= LONG_TRANSACTION_S);
+    all.sort_by_key(|(_, load)| Reverse(load.oldest_transaction_s));
+    for (Tenant { id, .. }, _) in all {
+        long.push(format!("{id} has a transaction that is over 30 minutes old"));
+    }
+    raise(evaluation, Kind::ConnectionsNearLimit, member, &crowded);
+    raise(evaluation, Kind::LongTransaction, member, &long);
+}
+
+fn quotas(evaluation: &mut AlertEvaluation, state: &State, group: &Group, report: Option<&Report>) {
+    let (kinds, subject) = ([Kind::QuotaNearLimit, Kind::QuotaReached], group.name.as_str());
+    let Some(report) = report else {
+        return unknown(evaluation, kinds, subject);
+    };
+    let (mut near, mut reached) = (Vec::new(), Vec::new());
+    let mut all: Vec<_> = hosted(state, group, report)
+        .filter_map(|(tenant, load)| Some((&tenant.id, limits::quota_of(state, &tenant.id)?, load)))
+        .collect();
+    all.sort_by_key(|(_, quota, _)| !quota.blocks_growth);
+    for (id, quota, load) in all {
+        match load.size_bytes {
+            None => unknown(evaluation, kinds, subject),
+            Some(size) if quota.is_reached(size) => {
+                reached.push(format!("{id} has reached its quota of {quota}"))
+            }
+            Some(size) if quota.is_near(size) => {
+                near.push(format!("{id} uses 80 % or more of its quota of {quota}"))
+            }
+            Some(_) => {}
+        }
+    }
+    raise(evaluation, Kind::QuotaNearLimit, subject, &near);
+    raise(evaluation, Kind::QuotaReached, subject, &reached);
+}
+
+/// The databases of a report whose tenants are on this group. A move's target has one before that.
+fn hosted<'a>(
+    state: &'a State,
+    group: &'a Group,
+    report: &'a Report,
+) -> impl Iterator<Item = (&'a Tenant, &'a Load)> {
+    let all = report.databases.iter();
+    all.filter_map(move |(id, load)| Some((state.tenants.get(id)?.as_ref(), load)))
+        .filter(move |(tenant, _): &(&Tenant, &Load)| tenant.placement.group == group.name)
+}
+
+fn raise(evaluation: &mut AlertEvaluation, kind: Kind, subject: &str, details: &[String]) {
+    if !details.is_empty() {
+        evaluation.say_all(kind, subject, details);
+    }
+}
+
+fn unknown(evaluation: &mut AlertEvaluation, kinds: [Kind; 2], subject: &str) {
+    for kind in kinds {
+        evaluation.cannot_tell(kind, subject);
+    }
+}

@@ -1,0 +1,405 @@
+//! A tenant's health conditions, each with a grade and a reason.
+
+mod writes;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::writes::Growth;
+use crate::group::external::features::{self, Feature};
+use crate::group::integrity;
+use crate::group::liveness::AgentLiveness;
+use crate::ids::Stamp;
+use crate::machine::operation::Status as End;
+use crate::machine::state::State;
+use crate::machine::stored_text;
+use crate::monitoring::alert_rules;
+use crate::schema::migration::{migrate, versions};
+use crate::tenant::readiness::Unready;
+use crate::tenant::readiness::check_schedule::{AUDITED_MS, PROVED_MS, counts_for_ms};
+use crate::tenant::{Status, Tenant, credential, isolation, resolve};
+
+/// How good something is. A later one outweighs all before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Grade {
+    Good,
+    /// Nobody has looked lately, or nobody can: no proof either way.
+    Unknown,
+    /// Somebody should look.
+    Warning,
+    /// It does not serve, or is not safe.
+    Bad,
+}
+
+/// One thing that is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    pub name: &'static str,
+    pub grade: Grade,
+    pub message: String,
+}
+
+/// What an agent last measured of a tenant's database: the leader's memory, never in the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseMeasurements {
+    /// When it was measured.
+    pub at: Stamp,
+    /// When somebody last tried to come in; unset: not yet.
+    pub tried: Option<Stamp>,
+    /// When the isolation audit last looked into it, and what that found is known; unset: not yet, or nobody says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audited: Option<Stamp>,
+    /// When the primary's last integrity check of it began. Unset: never, or that check is overdue or has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub integrity_checked: Option<Stamp>,
+    /// Only for a tenant that has or had a quota, and only from cluster version 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
+    /// How long coming in took.
+    pub tried_ms: Option<u64>,
+    pub connections: u32,
+    /// Statements at work for over five seconds.
+    pub slow_statements: u32,
+    pub oldest_transaction_s: u64,
+    /// Of a thousand blocks read, how many were in memory; unset: none was read yet.
+    pub hits_permille: Option<u32>,
+    pub deadlocks: u64,
+    /// Transactions since the oldest row was frozen; PostgreSQL stops at two thousand million.
+    pub xid_age: u64,
+    pub size_bytes: Option<u64>,
+    pub live_rows: Option<u64>,
+    pub dead_rows: Option<u64>,
+}
+
+/// How old something may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AgeLimits {
+    /// Of a credential; 0: for ever.
+    pub credential_ms: u64,
+}
+
+/// What was measured is known for so long.
+pub(crate) const MEASURED_MS: u64 = 60_000;
+/// Rows this old should have been frozen.
+pub(crate) const XID_WARNING: u64 = 300_000_000;
+/// So near the end that somebody must act.
+pub(crate) const XID_BAD: u64 = 1_500_000_000;
+const TRANSACTION_WARNING_S: u64 = 3_600;
+/// Dead rows that are worth a word, when they are more than half of the living.
+const DEAD_WARNING: u64 = 100_000;
+
+/// The worst of them.
+pub fn worst(conditions: &[Condition]) -> Grade {
+    conditions.iter().map(|c| c.grade).max().unwrap_or(Grade::Unknown)
+}
+
+/// Everything, in the order in which somebody would ask.
+pub fn conditions(
+    state: &State,
+    tenant: &Tenant,
+    liveness: &AgentLiveness,
+    stats: Option<&DatabaseMeasurements>,
+    terms: AgeLimits,
+    now: Stamp,
+) -> Vec<Condition> {
+    let fresh = recent(state, tenant, stats, now);
+    vec![
+        serving(state, tenant),
+        agent_condition(state, tenant, liveness, now),
+        ready(state, tenant, fresh, now),
+        isolated(state, tenant, liveness, fresh, now),
+        credential(state, tenant, terms, now),
+        schema(state, tenant),
+        operation(state, tenant),
+        load(tenant, fresh),
+        writes::wraparound(state, tenant)
+            .map_or_else(|| upkeep(fresh), |why| condition("upkeep", Grade::Bad, why)),
+        intact(state, tenant, fresh, now),
+        backups(state, tenant, now),
+        storage(state, tenant, fresh, now),
+    ]
+}
+
+/// A tenant's statistics, unless they are old or the agent that measured them has fallen silent.
+pub fn recent<'a>(
+    state: &State,
+    tenant: &Tenant,
+    stats: Option<&'a DatabaseMeasurements>,
+    now: Stamp,
+) -> Option<&'a DatabaseMeasurements> {
+    stats.filter(|stats| now.millis_since(stats.at) <= MEASURED_MS && !state.is_on_silent_group(tenant))
+}
+
+fn intact(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let tell = |grade, message: String| condition("integrity", grade, message);
+    let Some(group) = state.groups.get(&tenant.placement.group) else {
+        return tell(Grade::Unknown, "not checked".to_owned());
+    };
+    if features::lacks(state, &group.name, Feature::IntegrityChecks) {
+        let message = "not checked: page checksums and amcheck are the provider's";
+        return tell(Grade::Unknown, message.to_owned());
+    }
+    let primary = group.primary_member();
+    for member in primary.into_iter().chain(group.standbys()) {
+        if let Some(damage) = integrity::damage(state, &member.name, tenant.id.as_str()) {
+            let (grade, role) = match member.name == group.primary {
+                true => (Grade::Bad, "primary"),
+                false => (Grade::Warning, "standby"),
+            };
+            return tell(grade, format!("damaged on the {role} {}: {}", member.name, damage.detail));
+        }
+    }
+    let is_able = primary.is_some_and(|member| member.facts.steps.contains(integrity::CAPABILITY));
+    match stats.and_then(|stats| stats.integrity_checked).filter(|_| is_able) {
+        Some(checked) => {
+            tell(Grade::Good, format!("intact on the primary; checked {} ago", ago(now, checked)))
+        }
+        None => tell(Grade::Unknown, "not checked".to_owned()),
+    }
+}
+
+fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {
+    let (grade, text) = alert_rules::backups::health(state, tenant, now);
+    condition("backup", grade, text)
+}
+
+fn storage(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let (grade, text) = writes::storage(state, tenant, stats.and_then(|stats| stats.growth), now);
+    condition("storage", grade, text)
+}
+
+fn condition(name: &'static str, grade: Grade, message: impl Into<String>) -> Condition {
+    Condition { name, grade, message: message.into() }
+}
+
+fn serving(state: &State, tenant: &Tenant) -> Condition {
+    let resolution = resolve::of(state, tenant);
+    let tell = |grade, message: String| condition("serving", grade, message);
+    match tenant.status {
+        Status::Active if tenant.dispute.is_some() => {
+            tell(Grade::Bad, "fenced after a restore conflict; resume or delete it".to_owned())
+        }
+        Status::Active if resolution.serves() && state.is_on_silent_group(tenant) => {
+            tell(Grade::Unknown, format!("clients are sent to group {}, which is silent", resolution.group))
+        }
+        Status::Active if resolution.serves() => {
+            if let Some((grade, why)) = writes::obstacle(state, tenant) {
+                return tell(grade, why);
+            }
+            let message = format!(
+                "group {}, epoch {}, placement {}",
+                resolution.group, resolution.epoch, resolution.number
+            );
+            tell(Grade::Good, message)
+        }
+        Status::Active if resolution.is_switching() => {
+            tell(Grade::Good, "it is switching to another group; clients hold new transactions".to_owned())
+        }
+        Status::Active if resolution.is_changing_primary() => {
+            tell(Grade::Bad, format!("group {} is changing its primary", resolution.group))
+        }
+        Status::Active => tell(Grade::Bad, format!("group {} has no writable endpoint", resolution.group)),
+        Status::Provisioning | Status::Suspended | Status::Deleting => {
+            tell(Grade::Warning, format!("it is {}", tenant.status.as_str()))
+        }
+        Status::Failed => tell(Grade::Bad, "it failed and needs an operator".to_owned()),
+    }
+}
+
+fn agent_condition(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now: Stamp) -> Condition {
+    let Some(group) = state.groups.get(&tenant.placement.group) else {
+        return condition("agent", Grade::Bad, "its group is not known");
+    };
+    let agent = &group.primary;
+    match liveness.agents.get(agent) {
+        None if state.is_silent(agent) => {
+            condition("agent", Grade::Bad, format!("no heartbeat from {agent}"))
+        }
+        None => condition("agent", Grade::Unknown, format!("no heartbeat from {agent} yet")),
+        Some(_) if liveness.hears(agent, now) => {
+            condition("agent", Grade::Good, format!("{agent} is connected"))
+        }
+        Some(heartbeat) => {
+            let silent = ago(now, heartbeat.seen);
+            condition("agent", Grade::Bad, format!("no heartbeat from {agent} for {silent}"))
+        }
+    }
+}
+
+fn ready(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let tell = |grade, message: String| condition("ready", grade, message);
+    if let Some(Unready { since, cause, detail }) = tenant.unready.as_deref() {
+        let message = format!("{} for {}: {detail}", cause.as_str(), ago(now, *since));
+        return tell(Grade::Bad, message.trim_end_matches(": ").to_owned());
+    }
+    let Some(tried) = stats.and_then(|stats| stats.tried) else {
+        return tell(Grade::Unknown, "no recent login probe".to_owned());
+    };
+    let took = stats.and_then(|stats| stats.tried_ms).unwrap_or_default();
+    let message = format!("logged in as the tenant over TLS in {took} ms; checked {} ago", ago(now, tried));
+    let counts_ms = counts_for_ms(PROVED_MS, state.databases_in(&tenant.placement.group));
+    match now.millis_since(tried) > counts_ms {
+        true => tell(Grade::Unknown, message),
+        false => tell(Grade::Good, message),
+    }
+}
+
+fn isolated(
+    state: &State,
+    tenant: &Tenant,
+    liveness: &AgentLiveness,
+    stats: Option<&DatabaseMeasurements>,
+    now: Stamp,
+) -> Condition {
+    let tell = |grade, message: String| condition("isolated", grade, message);
+    if let Some(finding) = isolation::bar(state, &tenant.id) {
+        let message =
+            format!("{} {}: {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
+        return tell(Grade::Bad, message);
+    }
+    let of_it = state.findings.values();
+    let open = of_it.filter(|finding| finding.is_open() && finding.tenant.as_ref() == Some(&tenant.id));
+    let open = open.count();
+    if open > 0 {
+        return tell(Grade::Warning, format!("{open} findings are open"));
+    }
+    let group = state.groups.get(&tenant.placement.group);
+    let Some(round) = group.and_then(|group| liveness.agents.get(&group.primary)?.audited) else {
+        return tell(Grade::Unknown, "no isolation check has completed yet".to_owned());
+    };
+    // A round looks at the whole instance, and into a few databases.
+    let Some(inside) = stats.and_then(|stats| stats.audited) else {
+        let message = "no recent isolation check of its database";
+        return tell(Grade::Unknown, message.to_owned());
+    };
+    let mut message = format!(
+        "no findings: server checked {} ago, database checked {} ago",
+        ago(now, round),
+        ago(now, inside)
+    );
+    let of_server = state.findings.values().filter(|finding| {
+        finding.is_open() && finding.rule.is_of_external_servers() && finding.group == tenant.placement.group
+    });
+    let of_server: std::collections::BTreeSet<&str> = of_server.map(|finding| finding.rule.code()).collect();
+    if !of_server.is_empty() {
+        let codes = Vec::from_iter(of_server).join(" and ");
+        message = message.replacen("no findings", &format!("no findings but the server's {codes}"), 1);
+    }
+    let skipped = isolation::not_checked(state, &tenant.placement.group);
+    if !skipped.is_empty() {
+        let codes: Vec<&str> = skipped.iter().map(|one| one.rule.code()).collect();
+        message.push_str(&format!("; not checked: {}", codes.join(", ")));
+    }
+    let counts_ms = counts_for_ms(AUDITED_MS, state.databases_in(&tenant.placement.group));
+    match now.millis_since(round) > PROVED_MS || now.millis_since(inside) > counts_ms {
+        true => tell(Grade::Unknown, message),
+        false => tell(Grade::Good, message),
+    }
+}
+
+fn credential(state: &State, tenant: &Tenant, terms: AgeLimits, now: Stamp) -> Condition {
+    let version = tenant.credential.version;
+    let age = now.millis_since(tenant.credential_published());
+    let behind = credential::behind(state, &tenant.id, version).count();
+    let mut message = format!("v{version}, {} old", ago(now, tenant.credential_published()));
+    if behind > 0 {
+        message.push_str(&format!(", {behind} clients behind"));
+    }
+    let is_overdue = terms.credential_ms > 0 && age >= terms.credential_ms;
+    let grade = if is_overdue { Grade::Warning } else { Grade::Good };
+    condition("credential", grade, message)
+}
+
+fn schema(state: &State, tenant: &Tenant) -> Condition {
+    let (schema, wanted) = (&tenant.schema, versions::wanted(state, tenant));
+    let pinned = if schema.target == schema.applied && schema.target != 0 { ", pinned" } else { "" };
+    let label = |version| crate::schema::migration::version_names::label(state, &schema.channel, version);
+    let at = format!("{} at {}{pinned}", schema.channel, label(schema.applied));
+    let drift = state.migrations.drift(&tenant.id).filter(|last| last.has_drift());
+    let (grade, problem) = if let Some(half) = state.migrations.half_applied(&tenant.id) {
+        (Grade::Bad, migrate::half_applied_advice(tenant, half))
+    } else if schema.target != 0 && schema.target != schema.applied {
+        (Grade::Warning, format!("the target is {}", label(wanted)))
+    } else if !migrate::is_in_use(tenant) {
+        return condition("schema", Grade::Good, at);
+    } else if schema.applied < wanted {
+        (Grade::Warning, format!("behind: the target is {}", label(wanted)))
+    } else if versions::is_behind(state, tenant) {
+        (Grade::Warning, "behind: a repeatable migration has changed".to_owned())
+    } else if let Some(last) = drift {
+        (Grade::Warning, format!("drifted in {} objects", last.found.count))
+    } else {
+        return condition("schema", Grade::Good, at);
+    };
+    condition("schema", grade, format!("{at}, {problem}"))
+}
+
+fn operation(state: &State, tenant: &Tenant) -> Condition {
+    match state.holder(&tenant.id) {
+        None => condition("operation", Grade::Good, "none"),
+        Some(operation) if operation.status == End::Stuck => {
+            let message = format!("{} is stuck: {}", operation.id, stored_text::message(&operation.detail));
+            condition("operation", Grade::Bad, message)
+        }
+        Some(operation) => condition("operation", Grade::Good, format!("{} is running", operation.id)),
+    }
+}
+
+fn load(tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
+    let Some(stats) = stats else {
+        return condition("load", Grade::Unknown, "no recent statistics");
+    };
+    let DatabaseMeasurements { connections, slow_statements, oldest_transaction_s, .. } = stats;
+    let connections_max = tenant.connections_max;
+    let mut message = format!("{connections} of {connections_max} connections");
+    if *slow_statements > 0 {
+        message.push_str(&format!(", {slow_statements} statements over 5 s"));
+    }
+    if *oldest_transaction_s >= 60 {
+        message.push_str(&format!(", a transaction of {}", long(oldest_transaction_s * 1_000)));
+    }
+    let is_near = u64::from(*connections) * 100 > u64::from(connections_max) * 85;
+    let is_long = *oldest_transaction_s >= TRANSACTION_WARNING_S;
+    let grade = if is_near || is_long { Grade::Warning } else { Grade::Good };
+    condition("load", grade, message)
+}
+
+fn upkeep(stats: Option<&DatabaseMeasurements>) -> Condition {
+    let Some(stats) = stats else {
+        return condition("upkeep", Grade::Unknown, "no recent statistics");
+    };
+    let mut message = Vec::new();
+    message.extend(stats.size_bytes.map(|bytes| format!("{} MiB", bytes >> 20)));
+    message.extend(
+        stats.hits_permille.map(|permille| format!("{}.{} % cache hits", permille / 10, permille % 10)),
+    );
+    message.push(format!("xid age {}", stats.xid_age));
+    let mut grade = match stats.xid_age {
+        age if age >= XID_BAD => Grade::Bad,
+        age if age >= XID_WARNING => Grade::Warning,
+        _ => Grade::Good,
+    };
+    if let (Some(live), Some(dead)) = (stats.live_rows, stats.dead_rows) {
+        message.push(format!("{dead} dead rows of {}", live + dead));
+        if dead >= DEAD_WARNING && dead * 2 > live {
+            grade = grade.max(Grade::Warning);
+        }
+    }
+    if stats.deadlocks > 0 {
+        message.push(format!("{} deadlocks", stats.deadlocks));
+    }
+    condition("upkeep", grade, message.join(", "))
+}
+
+fn ago(now: Stamp, then: Stamp) -> String {
+    long(now.millis_since(then))
+}
+
+fn long(millis: u64) -> String {
+    match millis / 1_000 {
+        s if s < 120 => format!("{s} s"),
+        s if s < 7_200 => format!("{} min", s / 60),
+        s if s < 172_800 => format!("{} h", s / 3_600),
+        s => format!("{} d", s / 86_400),
+    }
+}

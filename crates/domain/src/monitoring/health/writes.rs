@@ -1,0 +1,109 @@
+//! Finds what keeps a tenant from writing although clients are sent to its server.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Grade, MEASURED_MS};
+use crate::group::MemberStatus;
+use crate::group::usage::size_text;
+use crate::ids::Stamp;
+use crate::machine::operation::{Goal, Operation, StepState};
+use crate::machine::state::State;
+use crate::monitoring::alert::{self, Alert, Kind};
+use crate::tenant::{Tenant, limits};
+use crate::values::Name;
+
+/// What a primary last reported for a tenant's quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Growth {
+    pub at: Stamp,
+    pub size_bytes: Option<u64>,
+    /// PostgreSQL refuses its inserts and updates.
+    pub is_blocked: bool,
+}
+
+/// A server that is down, commits that wait for standbys, or an offline move.
+pub(crate) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)> {
+    let group = state.groups.get(&tenant.placement.group)?;
+    let is_down = |name: &Name| {
+        let mut members = group.members.iter();
+        members.any(|member| member.name == *name && member.status == MemberStatus::Down)
+    };
+    let name = &group.name;
+    if is_down(&group.primary) {
+        return Some((Grade::Bad, format!("PostgreSQL of group {name} is down")));
+    }
+    let quorum = state.replication.get(name).and_then(|known| known.quorums.last());
+    if let Some(quorum) = quorum.filter(|quorum| quorum.synchronous) {
+        if quorum.is_blocked_by(is_down) {
+            let why = format!("commits wait, because too many standbys of group {name} are down");
+            return Some((Grade::Bad, why));
+        }
+        // A standby may go on confirming commits without its agent.
+        if quorum.is_blocked_by(|member| is_down(member) || state.is_silent(member)) {
+            let why = format!(
+                "commits may be waiting, because too many standbys of group {name} are silent or down"
+            );
+            return Some((Grade::Warning, why));
+        }
+    }
+    let operation = state.holder(&tenant.id).filter(|operation| has_frozen(operation))?;
+    let why = format!("its writes are refused during the move {}", operation.id);
+    Some((Grade::Warning, why))
+}
+
+fn has_frozen(operation: &Operation) -> bool {
+    let state_of = |goal| Some(operation.steps.iter().find(|step| step.goal == goal)?.state);
+    let has_begun =
+        matches!(state_of(Goal::FreezeWrites), Some(StepState::Open | StepState::Done | StepState::Undoing));
+    has_begun && state_of(Goal::SwitchGroup) != Some(StepState::Done)
+}
+
+/// The oldest database stops the whole server, so a tenant's own age is not enough.
+pub(crate) fn wraparound(state: &State, tenant: &Tenant) -> Option<String> {
+    let group = &tenant.placement.group;
+    let alert = open_alert(state, Kind::TransactionIdsEnding, group)?;
+    (alert::tenant_of(&alert.detail).as_ref() != Some(&tenant.id))
+        .then(|| format!("group {group} will soon refuse writes to prevent transaction ID wraparound"))
+}
+
+/// Grades the tenant's quota and its primary's disks.
+pub(crate) fn storage(state: &State, tenant: &Tenant, growth: Option<Growth>, now: Stamp) -> (Grade, String) {
+    let growth = growth.filter(|growth| now.millis_since(growth.at) <= MEASURED_MS);
+    let (grade, text) = quota(state, tenant, growth);
+    let group = state.groups.get(&tenant.placement.group);
+    match group.and_then(|group| open_alert(state, Kind::DiskAlmostFull, &group.primary)) {
+        Some(disk) => (Grade::Bad, format!("on {}, {}; {text}", disk.subject, disk.detail)),
+        None => (grade, text),
+    }
+}
+
+fn quota(state: &State, tenant: &Tenant, growth: Option<Growth>) -> (Grade, String) {
+    let is_blocked = growth.is_some_and(|growth| growth.is_blocked);
+    let Some(quota) = limits::quota_of(state, &tenant.id) else {
+        return match is_blocked {
+            true => (Grade::Bad, "its former quota still refuses inserts and updates".to_owned()),
+            false => (Grade::Good, "no quota".to_owned()),
+        };
+    };
+    let limit = size_text(quota.bytes);
+    if is_blocked {
+        return (Grade::Bad, format!("its quota of {limit} refuses inserts and updates"));
+    }
+    let Some(size) = growth.and_then(|growth| growth.size_bytes) else {
+        return (Grade::Unknown, format!("its quota of {limit} was not checked"));
+    };
+    let used = size_text(size);
+    if quota.is_reached(size) {
+        (Grade::Warning, format!("{used} is over its quota of {limit}"))
+    } else if quota.blocks_growth && quota.is_near(size) {
+        (Grade::Warning, format!("{used} is near its quota of {limit}, which will block growth"))
+    } else {
+        (Grade::Good, format!("{used} of its quota of {limit}"))
+    }
+}
+
+fn open_alert<'a>(state: &'a State, kind: Kind, subject: &Name) -> Option<&'a Alert> {
+    let found = state.alerts.get(&alert::id(kind, subject.as_str()));
+    found.filter(|alert| alert.is_open())
+}

@@ -1,0 +1,400 @@
+//! The operation that moves a tenant to another group. These are the steps of an offline move; [`online`] has the others.
+//!
+//! ```text
+//! target: roles, an empty database, HBA rules                load ─► swap ─► checks ─┐
+//! source:                   └─► freeze_writes ─► take_backup ─┘                      │
+//! source:             confirm_freeze ◄───────────────────────────────────────────────┘
+//!                     switch_group: clients follow, and there is no way back
+//! source:                   └─► close, keep the database under another name, drop the roles
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use super::online::switch::{self, Closed};
+use super::online::{self, Online, Options, loadable, plan, supervise};
+use crate::backup::restore::{differences, window};
+use crate::backup::take::Take;
+use crate::backup::{self, BackupRef, KeptDatabase, policy};
+use crate::cluster::version;
+use crate::group::{self, Group};
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, Next, Workflow};
+use crate::machine::operation::{
+    Direction, Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task, supports,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Starts a move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// A group, or else a region. `None`: the region that it is in.
+    pub to: Option<Name>,
+    pub turn: SchedulingOptions,
+    /// Continues even if the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+    /// `None`: an offline move, as before cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<Options>,
+    /// The database's size, as its agent last reported it. Only with `options`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_bytes: Option<u64>,
+}
+
+/// A move in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Move {
+    pub from: Name,
+    pub to: Name,
+    /// The backup of the source after its last write, which a move back loads.
+    pub take: Take,
+    /// Continues even if the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
+    /// Set if it was started with options.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub online: Option<Box<Online>>,
+}
+
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    crate::group::integrity::guard::check_source(state, tenant)?;
+    let mut task = Move {
+        from: tenant.placement.group.clone(),
+        to: choose_target(state, tenant, order.to.as_ref())?,
+        take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
+        accept_differences: order.accept_differences,
+        online: None,
+    };
+    if task.accept_differences {
+        differences::check_supported(state, &task.to)?;
+    }
+    if let Some(options) = order.options {
+        let mut online = plan::begin(state, &order, options, &task.from, &task.to)?;
+        if !online.is_offline() {
+            let mut first = task.take.clone();
+            first.backup.id = BackupId::second_of(&order.operation);
+            online.first = Some(first);
+        }
+        task.online = Some(online);
+    }
+    let steps = match task.first() {
+        Some(_) => task.online_steps(),
+        None => {
+            let check = loadable::needs_check(state, &order.tenant, &task);
+            let check = check.then(|| (Goal::PlanMove, Executor::PrimaryOf(task.from.clone())));
+            check.into_iter().chain(task.offline_steps(state)).collect()
+        }
+    };
+    let new = NewTask {
+        id: order.operation,
+        kind: Kind::Move,
+        tenant: order.tenant,
+        steps,
+        task: Task::Move(task),
+        turn: order.turn,
+    };
+    task::start(state, at, actor, new)
+}
+
+impl Move {
+    /// The backup that its steps take or load at present.
+    pub fn current_take(&self) -> &Take {
+        self.first().filter(|_| !self.has_switched_online()).unwrap_or(&self.take)
+    }
+
+    /// The first backup of an online move.
+    fn first(&self) -> Option<&Take> {
+        self.online.as_ref()?.first.as_ref()
+    }
+
+    fn has_switched_online(&self) -> bool {
+        self.online.as_ref().is_some_and(|online| online.switched.is_some())
+    }
+
+    fn offline_steps(&self, state: &State) -> Vec<(Goal, Executor)> {
+        let (source, target) = (&self.from, &self.to);
+        let mut steps = on_primaries(&[
+            (Goal::CreateRoles, target),
+            (Goal::CreateDatabase, target),
+            (Goal::OpenDoors, target),
+            (Goal::FreezeWrites, source),
+            (Goal::TakeBackup, source),
+            (Goal::LoadDatabase, target),
+            (Goal::SwapDatabase, target),
+            (Goal::Probe, target),
+            (Goal::Audit, target),
+            (Goal::ConfirmFreeze, source),
+            (Goal::SwitchGroup, target),
+            (Goal::CloseDoors, source),
+            (Goal::RetireDatabase, source),
+            (Goal::DropRoles, source),
+            (Goal::DropSideDatabase, target),
+        ]);
+        if !state.group(source).is_ok_and(|group| can_confirm_freeze(state, group)) {
+            steps.retain(|(goal, _)| *goal != Goal::ConfirmFreeze);
+        }
+        steps
+    }
+
+    fn online_steps(&self) -> Vec<(Goal, Executor)> {
+        let (source, target) = (&self.from, &self.to);
+        on_primaries(&[
+            (Goal::PlanMove, source),
+            (Goal::CreateRoles, target),
+            (Goal::CreateDatabase, target),
+            (Goal::OpenDoors, target),
+            (Goal::Probe, target),
+            (Goal::Audit, target),
+            (Goal::PublishChanges, source),
+            (Goal::TakeBackup, source),
+            (Goal::LoadDatabase, target),
+            (Goal::AdmitChanges, target),
+            (Goal::FollowChanges, source),
+            (Goal::FinishCopy, target),
+            (Goal::SwitchGroup, target),
+            (Goal::UnpublishChanges, source),
+            (Goal::TakeBackup, source),
+            (Goal::CloseDoors, source),
+            (Goal::RetireDatabase, source),
+            (Goal::DropRoles, source),
+            (Goal::DropSideDatabase, target),
+        ])
+    }
+
+    /// Records the result of a step of an online move.
+    fn online_step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        let (Some(online), Some((step, Direction::Forward))) = (&mut self.online, operation.open_step())
+        else {
+            return Ok(());
+        };
+        let tenant = &operation.tenant;
+        match (step.goal, result) {
+            (Goal::PlanMove, result) => {
+                online.planned(state, tenant, (&self.from, &self.to), result)?;
+                if online.is_offline() {
+                    online.first = None;
+                }
+            }
+            (Goal::PublishChanges, Some(StepResult::ChangesPublished(verifier))) => {
+                online.verifier = verifier
+            }
+            (Goal::TakeBackup, Some(StepResult::BackupTaken(mut taken))) => {
+                match (online.closed, &mut online.first) {
+                    (None, Some(first)) if taken.slot_lsn > 0 => {
+                        online.start_lsn = taken.slot_lsn;
+                        first.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
+                    }
+                    (None, _) => return Err(task::missing_result()),
+                    // It has nothing that was written on the target, so it must not pass for a backup of that.
+                    (Some(closed), _) => {
+                        taken.data_time = closed.at;
+                        let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
+                        self.take.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
+                        backup::edit(state, tenant, |catalog| catalog.replaced = replaced);
+                    }
+                }
+            }
+            (Goal::PublishChanges | Goal::TakeBackup, _) => return Err(task::missing_result()),
+            (Goal::AdmitChanges, _) => online.verifier.clear(),
+            (Goal::FollowChanges, _) => {
+                online.hold = online.hold.filter(|hold| hold.attempt == step.attempt);
+                online.closed = Some(Closed {
+                    at,
+                    source_epoch: state.group(&self.from)?.epoch,
+                    target_epoch: match online.hold {
+                        Some(hold) => hold.target_epoch,
+                        None => state.group(&self.to)?.epoch,
+                    },
+                });
+            }
+            (Goal::SwitchGroup, _) => {
+                online.switched = Some(at);
+                // Makes a backup on the target due at once.
+                backup::edit(state, tenant, |catalog| catalog.replaced = Some(at));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn on_primaries(steps: &[(Goal, &Name)]) -> Vec<(Goal, Executor)> {
+    let on_primary = |(goal, group): &(Goal, &Name)| (*goal, Executor::PrimaryOf((*group).clone()));
+    steps.iter().map(on_primary).collect()
+}
+
+/// Whether every member of the source supports the step: a failover may make any of them the primary.
+fn can_confirm_freeze(state: &State, source: &Group) -> bool {
+    let is_able = |member| supports(member, Goal::ConfirmFreeze);
+    state.cluster.version >= version::RELEASE_0_2 && source.members.iter().all(is_able)
+}
+
+/// The named group, or the one in the named region that has the fewest tenants.
+pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
+    let refuse = |why: String| Refusal::field("to", why);
+    if let Some(group) = to.and_then(|name| state.groups.get(name)) {
+        return check_target(state, tenant, group).map(|()| group.name.clone()).map_err(refuse);
+    }
+    let region = to.unwrap_or(&state.group(&tenant.placement.group)?.region);
+    if !state.regions.contains_key(region) {
+        return Err(refuse(format!("no group or region {region}; `reeve group ls` lists them")));
+    }
+    if !tenant.regions.contains(region) {
+        let allowed: Vec<_> = tenant.regions.iter().map(Name::as_str).collect();
+        let allowed = allowed.join(", ");
+        return Err(refuse(format!("tenant {} does not allow region {region}, only {allowed}", tenant.slug)));
+    }
+    let others = state.groups.values().filter(|g| g.region == *region && g.name != tenant.placement.group);
+    let mut others: Vec<&Group> = others.collect();
+    others.sort_by_key(|group| state.databases_in(&group.name) + arrivals(state, &group.name));
+    let mut obstacles = Vec::new();
+    for group in others {
+        match check_target(state, tenant, group) {
+            Ok(()) => return Ok(group.name.clone()),
+            Err(why) => obstacles.push(why),
+        }
+    }
+    obstacles.truncate(3);
+    obstacles.insert(0, format!("region {region} has no other group that can take tenant {}", tenant.slug));
+    Err(refuse(obstacles.join("; ")))
+}
+
+/// Checks that the tenant fits the target, and that the target's PostgreSQL is not older than the source's.
+pub(super) fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Result<(), String> {
+    group::check_fits(state, tenant, &target.name)?;
+    match (state.groups.get(&tenant.placement.group).and_then(Group::major_version), target.major_version()) {
+        (Some(from), Some(to)) if to < from => Err(format!(
+            "group {} runs PostgreSQL {to}, which cannot load a dump of version {from}",
+            target.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The number of unfinished moves to a group.
+fn arrivals(state: &State, group: &Name) -> usize {
+    let arrives = |o: &&Operation| matches!(o.task.as_deref(), Some(Task::Move(task)) if task.to == *group);
+    state.open_operations().filter(arrives).count()
+}
+
+/// Whether a tenant is moving from or to a group, and so may have a database there without being placed there.
+pub fn involves(state: &State, tenant: &TenantId, group: &Name) -> bool {
+    let task = state.holder(tenant).and_then(|operation| operation.task.as_deref());
+    match task {
+        Some(Task::Move(task)) => [&task.from, &task.to].contains(&group),
+        Some(Task::MoveBack(task)) => [&task.from, &task.to].contains(&group),
+        Some(Task::TrialLoad(task)) => task.to == *group,
+        _ => false,
+    }
+}
+
+impl Workflow for Move {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        tenant.check_has_database()?;
+        if tenant.placement.group != self.from {
+            return Err(tenant.wrong_state("it changed groups while this move waited"));
+        }
+        if state.group(&self.from)?.fenced {
+            return Err(tenant
+                .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
+        }
+        check_target(state, tenant, state.group(&self.to)?).map_err(|why| Refusal::field("to", why))
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        let tenant = &operation.tenant;
+        let result = match online::is_online_move(operation) {
+            true => self.online_step_done(state, at, operation, result).map(|()| None)?,
+            false => result,
+        };
+        if operation.is_running(Goal::SwitchGroup) {
+            window::depart(state, at, tenant, &self.from);
+            state.set_placement(tenant, at, &self.to)
+        } else if operation.is_running(Goal::RetireDatabase) {
+            let schema = state.tenant(tenant)?.schema.clone();
+            let kept = KeptDatabase {
+                name: backup::kept_database(tenant, &operation.id),
+                group: self.from.clone(),
+                replaced: window::arrival(state, tenant).unwrap_or(at),
+                until: at.plus_millis(policy::of(state, tenant).keep_replaced_ms),
+                schema_version: schema.applied,
+                schema_checksum: schema.checksum,
+                dropping: false,
+            };
+            backup::edit(state, tenant, |catalog| catalog.kept.push(kept));
+            Ok(())
+        } else if online::is_online_move(operation) {
+            Ok(())
+        } else {
+            self.take.step_done(state, at, operation, result)
+        }
+    }
+
+    fn next(&self, state: &State, operation: &Operation) -> Next {
+        let Some(online) = &self.online else {
+            return Next::Advance;
+        };
+        if let Some(closed) = switch::finishing(operation) {
+            return switch::confirm(state, closed, &self.from, &self.to);
+        }
+        match online.objection() {
+            _ if !operation.is_running(Goal::PlanMove) => Next::Advance,
+            Some(objection) => objection.into(),
+            None if online.is_offline() => Next::Replace(self.offline_steps(state)),
+            None => Next::Advance,
+        }
+    }
+
+    fn timeout_ms(&self, goal: Goal) -> Option<u64> {
+        (goal == Goal::FinishCopy).then_some(supervise::FINISH_MS)
+    }
+
+    fn failure_warning(&self, operation: &Operation) -> Option<&'static str> {
+        (self.has_switched_online() && operation.is_running(Goal::TakeBackup))
+            .then_some("the closed source was not backed up, so `reeve tenant move-back` is not possible")
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        // A move with a plan that ends before its first backup has no failed backup to record.
+        let has_begun = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
+        if has_begun || operation.step(Goal::PlanMove).is_none() {
+            self.current_take().ended(state, at, operation);
+        }
+    }
+
+    /// Writes must resume even if the target is down. Dropping the target's database drops the loaded one too.
+    fn skips_undo(&self, goal: Goal) -> bool {
+        goal == Goal::LoadDatabase
+    }
+
+    fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
+        let has_switched = operation.step(Goal::SwitchGroup)?.state == StepState::Done;
+        has_switched
+            .then_some(("being moved", "its clients use the new group already; wait, then move it back"))
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        self.current_take().backups()
+    }
+}

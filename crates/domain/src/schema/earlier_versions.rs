@@ -1,0 +1,51 @@
+//! Keeps the repeatable files and seeds of versions that new tenants may still get.
+//!
+//! A text that is pushed with or after a version may need it. Without the earlier text, a tenant from which that
+//! version is held back would lack the file's views, policies or rows.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Channel, Migration};
+use crate::machine::state::State;
+use crate::values::Name;
+
+const KEPT_MAX: usize = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EarlierFiles {
+    /// The highest version that they are for.
+    pub version: u32,
+    pub repeatables: Vec<Migration>,
+    pub seeds: Vec<Migration>,
+}
+
+/// After a push that left the first `kept` versions as they were.
+pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut Channel, kept: u32) {
+    let (newest, earlier) = (after.versions.len() as u32, &mut after.earlier_files);
+    let has_changed = (&before.repeatables, &before.seeds) != (&after.repeatables, &after.seeds);
+    if !has_changed && kept == newest && kept as usize == before.versions.len() {
+        return;
+    }
+    earlier.retain(|files| files.version <= kept);
+    if has_changed && earlier.last().is_none_or(|last| last.version < kept) {
+        earlier.push(EarlierFiles {
+            version: kept,
+            repeatables: before.repeatables.clone(),
+            seeds: before.seeds.clone(),
+        });
+    }
+    // The newest version always gets the newest files. Its former ones serve the version before it, if that has none.
+    if let Some(last) = earlier.last_mut() {
+        last.version = last.version.min(newest.saturating_sub(1));
+    }
+    earlier.dedup_by_key(|files| files.version);
+    let tenants =
+        state.tenants.values().filter(|tenant| tenant.schema.channel == *name && tenant.schema.target == 0);
+    let lowest = after.new_tenant_limit.or(tenants.map(|tenant| tenant.schema.applied).min());
+    earlier.retain(|files| (lowest.unwrap_or(newest).max(1)..newest).contains(&files.version));
+    if earlier.len() > KEPT_MAX {
+        // The oldest are those of the version that is being given to new tenants.
+        earlier.remove(1);
+    }
+}

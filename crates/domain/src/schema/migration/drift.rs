@@ -1,0 +1,168 @@
+//! Drift checks, which compare a tenant's database with one built from its version's files.
+
+use serde::{Deserialize, Serialize};
+
+use super::migrate::is_in_use;
+use super::{clip, versions};
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
+use crate::machine::operation::{
+    Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// Differences that are kept of one tenant.
+pub const DIFFERENCES_MAX: usize = 32;
+const LINE_BYTES_MAX: usize = 300;
+
+/// What a check found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Checked {
+    pub version: u32,
+    /// The first of them.
+    pub differences: Vec<String>,
+    pub count: u32,
+}
+
+/// A tenant's last check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LastCheck {
+    pub at: Stamp,
+    /// Of the last check that succeeded.
+    pub found: Checked,
+    /// Empty unless it failed.
+    pub error: String,
+}
+
+impl LastCheck {
+    pub fn has_drift(&self) -> bool {
+        self.found.count > 0
+    }
+}
+
+/// An order to queue checks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Request {
+    Channel(Name),
+    Tenant(TenantId),
+    /// Those whose daily check is due.
+    Scheduled(Vec<TenantId>),
+}
+
+pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refusal> {
+    let (tenants, change): (Vec<TenantId>, Change) = match order {
+        Request::Channel(name) => {
+            versions::pushed(state, name)?;
+            let tenants = state.tenants.values().filter(|t| t.schema.channel == *name && is_in_use(t));
+            (tenants.map(|t| t.id.clone()).collect(), Change::of(format!("schema/{name}")))
+        }
+        Request::Tenant(id) => {
+            CheckDrift::default().check(state, id)?;
+            (vec![id.clone()], Change::tenant(id))
+        }
+        Request::Scheduled(ids) => {
+            let known = ids.iter().filter(|id| state.tenants.contains_key(*id));
+            (known.cloned().collect(), Change::of("schemas".to_owned()))
+        }
+    };
+    state.migrations.drift_requests.extend(tenants);
+    Ok(change)
+}
+
+/// The controller's order to start a check that is queued.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+}
+
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let is_running = |open: &Operation| open.kind == Kind::CheckDrift && open.tenant == order.tenant;
+    if !state.migrations.drift_requests.contains(&order.tenant) || state.open_operations().any(is_running) {
+        return Ok(Change::none());
+    }
+    let new = NewTask {
+        id: order.operation,
+        kind: Kind::CheckDrift,
+        tenant: order.tenant.clone(),
+        task: Task::CheckDrift(CheckDrift::default()),
+        steps: vec![(Goal::CheckDrift, Executor::Primary)],
+        turn: SchedulingOptions { queue: true, priority: Priority::Background },
+    };
+    let mut started = state.clone();
+    match task::start(&mut started, at, actor, new) {
+        Ok(change) => {
+            *state = started;
+            Ok(change)
+        }
+        Err(refusal @ Refusal::QueueFull { .. }) => Err(refusal),
+        Err(refusal) => {
+            record(state, at, &order.tenant, Err(&refusal.to_string()));
+            Ok(Change::tenant(&order.tenant))
+        }
+    }
+}
+
+/// The task of the operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckDrift {}
+
+impl Workflow for CheckDrift {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        if !is_in_use(tenant) {
+            return Err(tenant.wrong_state("only an active or a suspended tenant can be checked"));
+        }
+        versions::pushed(state, &tenant.schema.channel).map(drop)
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        match result {
+            Some(StepResult::DriftChecked(found)) => record(state, at, &operation.tenant, Ok(found)),
+            _ if operation.status == Status::Undoing => {}
+            _ => return Err(task::missing_result()),
+        }
+        Ok(())
+    }
+
+    /// A check that gave way to another operation stays queued.
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        if operation.status != Status::Done && operation.reason != PREEMPTED {
+            record(state, at, &operation.tenant, Err(&operation.detail));
+        }
+    }
+}
+
+fn record(state: &mut State, at: Stamp, tenant: &TenantId, result: Result<Checked, &str>) {
+    state.migrations.drift_requests.remove(tenant);
+    if !state.tenants.contains_key(tenant) {
+        return;
+    }
+    let schema = state.migrations.edit(tenant);
+    let (found, error) = match result {
+        Ok(found) => {
+            let lines = found.differences.iter().take(DIFFERENCES_MAX);
+            let differences = lines.map(|line| clip(line, LINE_BYTES_MAX)).collect();
+            (Checked { differences, ..found }, "")
+        }
+        Err(error) => {
+            let before = schema.drift.take().map(|last| last.found);
+            (before.unwrap_or_default(), if error.is_empty() { "it was cancelled" } else { error })
+        }
+    };
+    let error = clip(error, LINE_BYTES_MAX);
+    schema.drift = Some(LastCheck { at, found, error });
+}

@@ -1,0 +1,317 @@
+//! The operation that takes one tenant to another version, and the pin that keeps it at one.
+//!
+//! Its one step runs a single file and is repeated, so the registry records each version. After a failure the step's
+//! undo cleans up and reports where the database is; versions that were applied stay.
+
+use serde::{Deserialize, Serialize};
+
+use super::{HalfApplied, clip, rollout, versions};
+use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
+use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, Status};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::code_migrations;
+use crate::schema::migration::version_names;
+use crate::tenant::readiness::Cause;
+use crate::tenant::{self, Tenant};
+use crate::values::Name;
+
+/// The code of a failure that left a file half-applied.
+pub const HALF_APPLIED: &str = "HALF_APPLIED";
+const RESTORE_POINTS_MAX: usize = 16;
+const PATH_BYTES_MAX: usize = 1_024;
+
+/// How long a migration waits for locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LockLimits {
+    /// In one try.
+    pub timeout_ms: u64,
+    /// In all tries of one transaction.
+    pub retry_for_ms: u64,
+}
+
+impl Default for LockLimits {
+    /// Below PostgreSQL's `deadlock_timeout`, so that in a deadlock the migration gives way and not the tenant.
+    fn default() -> LockLimits {
+        LockLimits { timeout_ms: 500, retry_for_ms: 600_000 }
+    }
+}
+
+/// What an operator decided about a half-applied file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Repair {
+    Retry,
+    MarkApplied,
+    MarkUndone,
+}
+
+/// An order to migrate a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// A number or name. Empty: where `repair` leads, or else the version that the tenant should have.
+    pub version: String,
+    pub locks: LockLimits,
+    pub repair: Option<Repair>,
+    pub turn: SchedulingOptions,
+}
+
+impl Request {
+    /// The version that it takes the tenant to.
+    pub fn target(&self, state: &State, tenant: &Tenant) -> Result<u32, Refusal> {
+        let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
+        let channel = versions::pushed(state, name)?;
+        Ok(match (self.version.as_str(), self.repair, state.migrations.half_applied(&tenant.id)) {
+            ("", Some(Repair::Retry | Repair::MarkApplied), Some(half)) => {
+                half.version - u32::from(half.down)
+            }
+            ("", Some(_), _) => applied,
+            // Only an explicit version runs down scripts.
+            ("", None, _) => versions::wanted(state, tenant).max(applied),
+            (text, ..) => version_names::resolve(state, name, channel, text)?,
+        })
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let version = (!self.version.is_empty()).then(|| format!("to {}", self.version));
+        let repair = self.repair.map(|repair| format!("{repair:?}"));
+        version.into_iter().chain(repair).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The task of the operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Migrate {
+    pub from: u32,
+    pub target: u32,
+    pub locks: LockLimits,
+    pub repair: Option<Repair>,
+    pub rollout: Option<RolloutId>,
+    /// The channel's `repeatables_changed` when the operation began.
+    pub repeatables: Option<Stamp>,
+    pub is_complete: bool,
+}
+
+/// Where the database is after one attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Changed {
+    pub version: u32,
+    pub checksum: String,
+    /// The moment before that version's file started.
+    pub started: Option<Stamp>,
+    pub is_complete: bool,
+    pub half_applied: Option<HalfApplied>,
+}
+
+pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    code_migrations::refuse_exec(state, &tenant.schema.channel)?;
+    let (applied, target) = (tenant.schema.applied, order.target(state, tenant)?);
+    let migrate = Migrate { repair: order.repair, ..Migrate::new(applied, target, order.locks) };
+    start(state, at, actor, order.operation, order.tenant, migrate, order.turn)
+}
+
+pub(super) fn start(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    id: OperationId,
+    tenant: TenantId,
+    migrate: Migrate,
+    scheduling: SchedulingOptions,
+) -> Result<Change, Refusal> {
+    let goal = goal(state, &state.tenant(&tenant)?.schema.channel);
+    let new = NewTask {
+        id,
+        kind: Kind::Migrate,
+        tenant,
+        task: Task::Migrate(migrate),
+        steps: vec![(goal, Executor::Primary)],
+        turn: scheduling,
+    };
+    task::start(state, at, actor, new)
+}
+
+/// The step that migrates a tenant of this channel.
+pub(super) fn goal(state: &State, channel: &Name) -> Goal {
+    match code_migrations::is_exec(state, channel) {
+        true => Goal::RunCommand,
+        false => Goal::ChangeSchema,
+    }
+}
+
+impl Migrate {
+    pub(super) fn new(from: u32, target: u32, locks: LockLimits) -> Migrate {
+        Migrate { from, target, locks, repair: None, rollout: None, repeatables: None, is_complete: false }
+    }
+
+    /// The task of an operation, if it is a migration.
+    pub fn of(operation: &Operation) -> Option<&Migrate> {
+        match operation.task.as_deref() {
+            Some(Task::Migrate(migrate)) => Some(migrate),
+            _ => None,
+        }
+    }
+
+    /// Whether it may run down scripts.
+    pub fn is_down(&self) -> bool {
+        self.target < self.from
+    }
+}
+
+impl Workflow for Migrate {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        if !is_in_use(tenant) {
+            return Err(tenant.wrong_state("only an active or a suspended tenant can be migrated"));
+        }
+        let (name, slug, applied) = (&tenant.schema.channel, &tenant.slug, tenant.schema.applied);
+        versions::parse(name, versions::pushed(state, name)?, &self.target.to_string())?;
+        crate::schema::settings::check_agents(state, tenant)?;
+        let label = |version| version_names::label(state, name, version);
+        let refuse = |state: String, next: String| {
+            let tenant = slug.to_string();
+            Err(Refusal::WrongState { tenant, state, next })
+        };
+        match (state.migrations.half_applied(&tenant.id), self.repair) {
+            (Some(half), None) => {
+                return refuse("between two versions".to_owned(), half_applied_advice(tenant, half));
+            }
+            (None, Some(_)) => {
+                let next =
+                    format!("no file is half-applied; run `reeve tenant migrate {slug}` without that flag");
+                return refuse(format!("at version {}", label(applied)), next);
+            }
+            _ => {}
+        }
+        let pinned = tenant.schema.target;
+        if pinned != 0 && self.target != pinned && self.target != applied {
+            let next =
+                format!("run `reeve tenant unpin {slug}` first, or pin it at version {}", label(self.target));
+            return refuse(format!("pinned at version {}", label(pinned)), next);
+        }
+        if self.target < applied && !self.is_down() {
+            let next =
+                format!("it has passed version {} while this migration was queued", label(self.target));
+            return refuse(format!("at version {}", label(applied)), next);
+        }
+        versions::check_way_back(state, tenant, self.target)
+    }
+
+    fn begin(&mut self, state: &State, tenant: &TenantId) {
+        let channel = state.tenants.get(tenant).and_then(|tenant| state.schemas.get(&tenant.schema.channel));
+        self.repeatables = channel.and_then(|channel| channel.repeatables_changed);
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        let Some(StepResult::SchemaChanged(changed)) = result else {
+            // An undo that could not look into the database leaves the last report standing.
+            return if operation.status == Status::Undoing { Ok(()) } else { Err(task::missing_result()) };
+        };
+        let id = &operation.tenant;
+        let before = state.tenant(id)?.schema.applied;
+        let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
+        // Closing a gap takes the version past those that the tenant had already, and perhaps past the target.
+        let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
+        if has_jumped {
+            self.target = self.target.max(changed.version);
+        }
+        state.set_schema(id, at, changed.version, &changed.checksum)?;
+        state.edit_tenant(id, at, |tenant| {
+            tenant.unready.take_if(|unready| unready.cause == Cause::Schema);
+            Ok(())
+        })?;
+        self.repair = None;
+        self.is_complete = changed.is_complete;
+
+        let schema = state.migrations.edit(id);
+        schema.repeatables = if self.is_complete && !self.is_down() { self.repeatables } else { repeatables };
+        schema.half_applied = changed
+            .half_applied
+            .filter(|half| half.version > 0)
+            .map(|half| HalfApplied { path: clip(&half.path, PATH_BYTES_MAX), ..half });
+        if let Some(started) = changed.started.filter(|_| changed.version > before && !has_jumped) {
+            schema.restore_points.insert(changed.version, started);
+        }
+        while schema.restore_points.len() > RESTORE_POINTS_MAX {
+            schema.restore_points.pop_first();
+        }
+        Ok(())
+    }
+
+    fn repeats_step(&self) -> bool {
+        !self.is_complete
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        if let Some(id) = &self.rollout {
+            rollout::migration_ended(state, at, id, operation);
+        }
+    }
+}
+
+/// What an operator can do about a half-applied file.
+pub fn half_applied_advice(tenant: &Tenant, half: &HalfApplied) -> String {
+    format!(
+        "{} stopped half-way outside a transaction. Run `reeve tenant migrate {} --retry` to go on where it stopped, \
+         or the same with --mark-applied if you finished it by hand, or with --mark-undone if you undid it",
+        half.path, tenant.slug
+    )
+}
+
+/// Whether a tenant has a database that is meant to stay.
+pub fn is_in_use(tenant: &Tenant) -> bool {
+    matches!(tenant.status, tenant::Status::Active | tenant::Status::Suspended)
+}
+
+/// An order to pin a tenant at a version, or to remove its pin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pin {
+    pub tenant: TenantId,
+    /// A number or name. Empty: the version that it has.
+    pub version: String,
+    pub unpin: bool,
+}
+
+pub(super) fn pin(state: &mut State, at: Stamp, order: &Pin) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    if !is_in_use(tenant) {
+        return Err(tenant.wrong_state("only an active or a suspended tenant can be pinned or unpinned"));
+    }
+    let name = &tenant.schema.channel;
+    let version = match order.version.as_str() {
+        _ if order.unpin => 0,
+        "" => tenant.schema.applied,
+        text => version_names::resolve(state, name, versions::pushed(state, name)?, text)?,
+    };
+    if version == 0 && !order.unpin {
+        return Err(Refusal::field("version", "a tenant can be pinned at version 1 or later"));
+    }
+    let migration = state.holder(&tenant.id).filter(|holder| holder.kind == Kind::Migrate);
+    if let Some(migration) = migration.filter(|_| !order.unpin) {
+        return Err(Refusal::OperationInProgress {
+            tenant: tenant.id.clone(),
+            operation: migration.id.clone(),
+        });
+    }
+    if tenant.schema.target == version {
+        return Ok(Change::none());
+    }
+    state.edit_tenant(&order.tenant, at, |tenant| {
+        tenant.schema.target = version;
+        Ok(())
+    })
+}

@@ -1,0 +1,259 @@
+//! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
+//!
+//! A tenant has a set of migrations: every one up to the version in its row, and any in [`TenantSchema::later`].
+//! A nonzero `schema.target` is its pin.
+
+pub mod build_template;
+pub mod change_channel;
+pub mod drift;
+pub mod migrate;
+pub mod plan;
+pub mod rollout;
+pub mod trial;
+pub mod version_names;
+pub mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use self::rollout::Rollout;
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use crate::ids::{RolloutId, Stamp, TenantId};
+use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::code_migrations;
+
+/// What the state holds about migrations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Migrations {
+    /// Of tenants that were migrated or checked after their onboarding.
+    pub tenants: OrdMap<TenantId, Arc<TenantSchema>>,
+    pub rollouts: OrdMap<RolloutId, Arc<Rollout>>,
+    /// Tenants whose drift check is due or running.
+    pub drift_requests: OrdSet<TenantId>,
+}
+
+/// What is known about one tenant's schema in addition to its version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantSchema {
+    /// The moment before each of its latest versions was applied.
+    pub restore_points: BTreeMap<u32, Stamp>,
+    pub half_applied: Option<HalfApplied>,
+    /// The channel's `repeatables_changed` when they last ran.
+    pub repeatables: Option<Stamp>,
+    pub drift: Option<drift::LastCheck>,
+    /// Versions that it has beyond a missing one, because it got them in another order than its channel did.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub later: BTreeSet<u32>,
+}
+
+/// A file that stopped half-way outside a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HalfApplied {
+    pub version: u32,
+    /// It is the version's down script.
+    pub down: bool,
+    pub path: String,
+    pub started: Stamp,
+}
+
+/// The commands of this module.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Migrate(migrate::Request),
+    Pin(migrate::Pin),
+    ChangeChannel(change_channel::Request),
+    RequestDriftChecks(drift::Request),
+    StartDriftCheck(drift::Start),
+    StartRollout(Box<rollout::Start>),
+    ManageRollout(rollout::Manage),
+    AdvanceRollout(rollout::Advance),
+    BuildTemplate(Box<build_template::Build>),
+    ExecRollout(Box<rollout::Exec>),
+    TryPush(Box<trial::TryPush>),
+    TryImport(Box<trial::TryImport>),
+    DeleteChannel(crate::values::Name),
+}
+
+impl Order {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeTenant, CreateTenant, ExportTenant, PushSchema};
+        match self {
+            Order::Migrate(order) => {
+                let effect = Effect::Migrates(order);
+                Description::new(RELEASE_0_1, "tenant.migrate", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .detail(move || order.summary())
+            }
+            Order::Pin(order) if order.unpin =>
+                Description::new(RELEASE_0_1, "tenant.unpin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
+            Order::Pin(order) =>
+                Description::new(RELEASE_0_1, "tenant.pin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.version.clone()),
+            Order::ChangeChannel(order) => {
+                let effect = Effect::JoinsChannel(&order.channel);
+                Description::new(RELEASE_0_2, "tenant.set_channel", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .detail(move || format!("to {}", order.channel))
+            }
+            Order::RequestDriftChecks(request) => {
+                let (requirement, effect) = match request {
+                    drift::Request::Tenant(tenant) => (on_tenant(ChangeTenant, tenant), Effect::Plain),
+                    drift::Request::Channel(channel) => (on_fleet(ChangeTenant), Effect::Channel(channel)),
+                    drift::Request::Scheduled(_) => (Requirement::Pilot, Effect::Plain),
+                };
+                Description::new(RELEASE_0_1, "schema.request_drift_check", requirement, effect)
+            }
+            Order::StartDriftCheck(_) =>
+                Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Pilot, Effect::Plain),
+            Order::StartRollout(order) =>
+                Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
+                    .implies(&["tenant.migrate"])
+                    .detail(move || order.summary()),
+            Order::ManageRollout(order) => {
+                let name = order.action.audit_name();
+                Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
+                    .checked_as(name)
+                    .implies_if(&["tenant.migrate"], order.action.migrates())
+            }
+            Order::AdvanceRollout(order) => {
+                let (name, detail) = order.summary();
+                Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain).detail(move || detail)
+            }
+            Order::BuildTemplate(order) =>
+                Description::new(RELEASE_0_2, "rollout.build_template", on_fleet(ExportTenant), Effect::Plain)
+                    .detail(move || order.summary()),
+            Order::ExecRollout(order) =>
+                Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
+                    .implies(&["tenant.migrate", "tenant.export"])
+                    .detail(move || order.start.summary()),
+            // A trial changes no tenant, and must not use up the approval of the change that follows it.
+            Order::TryPush(order) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
+                    .checked_as("schema.try")
+                    .detail(move || format!("{}: {}", order.push.channel, order.push.summary())),
+            Order::TryImport(order) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&order.create))
+                    .checked_as("schema.try")
+                    .detail(move || format!("{}: an import", order.create.channel)),
+            Order::DeleteChannel(_) =>
+                Description::new(RELEASE_0_3, "schema.delete", on_fleet(PushSchema), Effect::Plain),
+        }
+    }
+}
+
+pub(crate) fn apply(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Order,
+) -> Result<(Change, Answer), Refusal> {
+    match order {
+        Order::Migrate(order) => {
+            let answer =
+                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
+            Ok((migrate::request(state, at, actor, order)?, answer))
+        }
+        Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
+        Order::ChangeChannel(order) => {
+            let answer =
+                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
+            Ok((change_channel::request(state, at, actor, order)?, answer))
+        }
+        Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
+        Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
+        Order::BuildTemplate(order) => {
+            let answer = onboarding_of(&order.create);
+            Ok((build_template::build(state, at, actor, *order)?, answer))
+        }
+        Order::TryPush(order) => {
+            let answer = onboarding_of(&order.create);
+            Ok((trial::try_push(state, at, actor, *order)?, answer))
+        }
+        Order::TryImport(order) => {
+            let answer = onboarding_of(&order.create);
+            Ok((trial::try_import(state, at, actor, *order)?, answer))
+        }
+        Order::DeleteChannel(name) => Ok((crate::schema::delete::delete(state, at, &name)?, Answer::Done)),
+        Order::ExecRollout(order) => {
+            let (change, id) = rollout::exec(state, at, actor, *order)?;
+            Ok((change, Answer::Rollout(id)))
+        }
+        Order::StartRollout(order) => {
+            code_migrations::refuse_exec(state, &order.channel)?;
+            let answer = Answer::Rollout(order.id.clone());
+            Ok((rollout::start(state, at, actor, *order)?, answer))
+        }
+        Order::ManageRollout(order) => {
+            let id = rollout::find(state, &order.rollout)?.id.clone();
+            Ok((rollout::manage(state, at, actor, &id, order.action)?, Answer::Rollout(id)))
+        }
+        Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
+    }
+}
+
+fn onboarding_of(create: &crate::tenant::Create) -> Answer {
+    Answer::Operation { operation: create.operation.clone(), tenant: create.id.clone() }
+}
+
+impl Migrations {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tenants.is_empty() && self.rollouts.is_empty() && self.drift_requests.is_empty()
+    }
+
+    /// The tenant's file that stopped half-way, if it has one.
+    pub fn half_applied(&self, tenant: &TenantId) -> Option<&HalfApplied> {
+        self.tenants.get(tenant)?.half_applied.as_ref()
+    }
+
+    /// The result of the tenant's last drift check.
+    pub fn drift(&self, tenant: &TenantId) -> Option<&drift::LastCheck> {
+        self.tenants.get(tenant)?.drift.as_ref()
+    }
+
+    /// The versions that the tenant has beyond a missing one, in ascending order.
+    pub fn later(&self, tenant: &TenantId) -> Vec<u32> {
+        let known = self.tenants.get(tenant);
+        known.map_or_else(Vec::new, |known| known.later.iter().copied().collect())
+    }
+
+    pub(crate) fn set_later(&mut self, tenant: &TenantId, later: BTreeSet<u32>) {
+        if !later.is_empty() || self.tenants.contains_key(tenant) {
+            self.edit(tenant).later = later;
+        }
+    }
+
+    fn edit(&mut self, tenant: &TenantId) -> &mut TenantSchema {
+        Arc::make_mut(self.tenants.entry(tenant.clone()).or_default())
+    }
+
+    /// Forgets what no longer holds after a migration or a restore has left the database at `version`.
+    pub(crate) fn version_changed(&mut self, tenant: &TenantId, version: u32) {
+        let Some(schema) = self.tenants.get_mut(tenant).map(Arc::make_mut) else {
+            return;
+        };
+        schema.half_applied = None;
+        schema.repeatables = None;
+        schema.later.retain(|later| *later > version);
+        schema.restore_points.retain(|applied, _| *applied <= version);
+        if schema.drift.as_ref().is_some_and(drift::LastCheck::has_drift) {
+            self.drift_requests.insert(tenant.clone());
+        }
+    }
+
+    pub(crate) fn remove_tenant(&mut self, tenant: &TenantId) {
+        self.tenants.remove(tenant);
+        self.drift_requests.remove(tenant);
+    }
+}
+
+fn clip(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
+}

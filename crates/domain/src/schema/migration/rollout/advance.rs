@@ -1,0 +1,188 @@
+//! Carries out the controller's moves, and counts each migration that ends.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Failure, Member, Rollout, Stage, Status};
+use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
+use crate::machine::operation::{self, Operation, Priority, SchedulingOptions};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::migration::migrate::{self, HALF_APPLIED, Migrate};
+use crate::schema::migration::{clip, versions};
+
+/// A migration that could not start.
+const REFUSED: &str = "NOT_POSSIBLE_ANY_MORE";
+const DETAIL_BYTES_MAX: usize = 1_000;
+
+/// The controller's order. It changes nothing if it is no longer due.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Advance {
+    pub rollout: RolloutId,
+    pub next: Move,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Move {
+    Migrate {
+        tenant: TenantId,
+        operation: OperationId,
+    },
+    /// Opens the next wave that has work, or ends the rollout.
+    EndWave,
+}
+
+impl Advance {
+    pub(in crate::schema::migration) fn summary(&self) -> (&'static str, String) {
+        match self.next {
+            Move::Migrate { .. } => ("tenant.migrate", format!("rollout {}", self.rollout)),
+            Move::EndWave => ("rollout.advance", String::new()),
+        }
+    }
+}
+
+pub(in crate::schema::migration) fn advance(
+    state: &mut State,
+    at: Stamp,
+    order: Advance,
+) -> Result<Change, Refusal> {
+    let rollout = super::find(state, order.rollout.as_str())?.clone();
+    if rollout.status != Status::Running {
+        return Ok(Change::none());
+    }
+    match order.next {
+        Move::Migrate { tenant, operation } => start_migration(state, at, rollout, tenant, operation),
+        Move::EndWave => Ok(end_wave(state, at, rollout)),
+    }
+}
+
+fn start_migration(
+    state: &mut State,
+    at: Stamp,
+    mut rollout: Rollout,
+    id: TenantId,
+    operation: OperationId,
+) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&id)?;
+    let (wave, from) = (rollout.wave_of(tenant), tenant.schema.applied);
+    let is_here = |open: &&Operation| {
+        let other = state.tenants.get(&open.tenant);
+        other.is_some_and(|other| other.placement.group == tenant.placement.group)
+    };
+    let is_own =
+        |open: &&Operation| Migrate::of(open).is_some_and(|m| m.rollout.as_ref() == Some(&rollout.id));
+    let is_due = tenant.schema.channel == rollout.channel
+        && rollout.stage(state, tenant) == Some(Stage::Waiting)
+        && tenant.operation.is_none()
+        && wave <= rollout.wave
+        && at >= rollout.wave_opens
+        && state.open_operations().filter(is_own).filter(is_here).count() < rollout.per_instance as usize;
+    if !is_due {
+        return Ok(Change::none());
+    }
+    let migrate =
+        Migrate { rollout: Some(rollout.id.clone()), ..Migrate::new(from, rollout.goal(&id), rollout.locks) };
+    let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
+    rollout.members.entry(id.clone()).or_insert(Member { wave, from });
+    rollout.progressed = at;
+    // A backup that is running is waited for, and people's operations go first.
+    let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
+    let mut started = state.clone();
+    match migrate::start(&mut started, at, &rollout.actor, operation, id.clone(), migrate, scheduling) {
+        Ok(change) => {
+            *state = started;
+            rollout.store(state);
+            Ok(change)
+        }
+        Err(refusal @ Refusal::QueueFull { .. }) => Err(refusal),
+        Err(refusal) => {
+            rollout.record_failure(state, &id, None, REFUSED, &refusal.to_string());
+            Ok(rollout.store(state))
+        }
+    }
+}
+
+fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
+    match rollout.count(state).first_unfinished() {
+        Some(wave) if wave <= rollout.wave => return Change::none(),
+        Some(wave) => {
+            rollout.wave = wave;
+            // A rollback is not held up.
+            rollout.wave_opens = at.plus_millis(if rollout.is_rolling_back { 0 } else { rollout.soak_ms });
+            rollout.progressed = rollout.wave_opens;
+        }
+        None => {
+            let status = if rollout.is_rolling_back { Status::RolledBack } else { Status::Done };
+            rollout.end(state, at, status);
+            rollout.set_current(state);
+        }
+    }
+    rollout.store(state)
+}
+
+pub(in crate::schema::migration) fn migration_ended(
+    state: &mut State,
+    at: Stamp,
+    id: &RolloutId,
+    operation: &Operation,
+) {
+    let Some(mut rollout) = state.migrations.rollouts.get(id).map(|known| Rollout::clone(known)) else {
+        return;
+    };
+    let tenant = &operation.tenant;
+    // One that was still running when the rollback began says nothing about the rollback.
+    let is_current = Migrate::of(operation).is_some_and(|migrate| migrate.target == rollout.goal(tenant));
+    let step = format!("{}: ", migrate::goal(state, &rollout.channel).as_str());
+    let detail = operation.detail.trim_start_matches(&step);
+    if operation.status == operation::Status::Done {
+        rollout.failures.remove(tenant);
+    } else if operation.reason == super::NO_RUNNER {
+        rollout.lost_its_runner(operation, detail);
+    } else if is_current {
+        rollout.record_failure(state, tenant, Some(operation.id.clone()), &operation.reason, detail);
+    }
+    rollout.progressed = rollout.progressed.max(at);
+    if !rollout.is_open() && !rollout.members.is_empty() {
+        let mut released = state.clone();
+        released.free_tenant(tenant, at);
+        rollout.totals = Some(rollout.count(&released));
+    }
+    rollout.store(state);
+}
+
+impl Rollout {
+    /// Pauses the rollout if the tenant is a canary, or one too many.
+    fn record_failure(
+        &mut self,
+        state: &State,
+        tenant: &TenantId,
+        operation: Option<OperationId>,
+        code: &str,
+        detail: &str,
+    ) {
+        let is_half_applied = state.migrations.half_applied(tenant).is_some();
+        let failure = Failure {
+            operation,
+            code: if is_half_applied { HALF_APPLIED } else { code }.to_owned(),
+            detail: clip(detail, DETAIL_BYTES_MAX),
+            is_skipped: false,
+        };
+        self.failures.insert(tenant.clone(), failure);
+        if !matches!(self.status, Status::Running | Status::Halted) {
+            return;
+        }
+        let still_fails =
+            |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| self.has_work(state, tenant));
+        let counted = self.failures.iter().filter(|(id, failure)| !failure.is_skipped && still_fails(id));
+        let (failed, allowed) = (counted.count(), self.max_failures);
+        if self.has_canary && self.wave == 0 {
+            self.detail = "the canary failed".to_owned();
+        } else if failed > allowed as usize {
+            self.detail = format!("the failure budget is used up: {failed} failed, {allowed} allowed");
+        } else {
+            return;
+        }
+        self.status = Status::Halted;
+    }
+}

@@ -1,0 +1,112 @@
+//! Starts or resumes a rollout in which the caller's own command migrates each tenant.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Action, Rollout, Start, Status};
+use crate::ids::{RolloutId, Stamp};
+use crate::machine::operation::Operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::{File, code_migrations};
+
+/// The code of a migration whose command was never run, because the caller did not connect.
+pub const NO_RUNNER: &str = "NO_RUNNER";
+/// How many commands may run at once on the caller's machine.
+pub const JOBS: RangeInclusive<u32> = 1..=64;
+
+/// An order to take a channel's tenants to the version that `start` names, which is new or the newest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Exec {
+    pub start: Start,
+    /// The template's dump, which a new version needs.
+    pub template: Option<File>,
+    pub jobs: u32,
+    /// When it resumes: failed tenants are left out.
+    pub skip_failed: bool,
+}
+
+pub(in crate::schema::migration) fn exec(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Exec,
+) -> Result<(Change, RolloutId), Refusal> {
+    let Exec { start, template, jobs, skip_failed } = order;
+    let channel = start.channel.clone();
+    if code_migrations::is_new(state, &channel, &start.version)? {
+        super::check_none_open(state, &channel)?;
+        let missing = || Refusal::field("template", "is required for a new version; build it first");
+        code_migrations::add(state, at, actor, &channel, &start.version, template.ok_or_else(missing)?)?;
+    } else {
+        check_not_withdrawn(state, &start)?;
+    }
+    let mut rollout = match super::open(state, &channel).cloned() {
+        Some(open) => resume(state, at, actor, &open, &start, skip_failed)?,
+        None => {
+            let id = start.id.clone();
+            // A name such as `v2` could be read as a number.
+            let version = String::new();
+            super::start(state, at, actor, Start { version, ..start })?;
+            super::find(state, id.as_str())?.clone()
+        }
+    };
+    rollout.jobs = Some(jobs);
+    let id = rollout.id.clone();
+    Ok((rollout.store(state), id))
+}
+
+/// An aborted version's template may hold a migration that the caller's code no longer has.
+fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
+    let is_aborted = |latest: &Rollout| {
+        latest.status == Status::Aborted && code_migrations::base(state, &start.channel) != Some(latest.to)
+    };
+    if !super::latest(state, start.channel.as_str()).is_some_and(is_aborted) {
+        return Ok(());
+    }
+    let why = format!(
+        "the rollout of {} was aborted, so its template is not used again; name a new version",
+        start.version
+    );
+    Err(Refusal::field("version", why))
+}
+
+/// The caller takes the rollout over. Its tenants, waves and soak time stay.
+fn resume(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    open: &Rollout,
+    start: &Start,
+    skip_failed: bool,
+) -> Result<Rollout, Refusal> {
+    let action = Action::Resume { skip_failed, max_failures: Some(start.max_failures) };
+    super::manage(state, at, actor, &open.id, action)?;
+    let wave_opens = open.wave_opens.max(at);
+    Ok(Rollout {
+        actor: actor.to_owned(),
+        per_instance: start.per_instance,
+        locks: start.locks,
+        wave_opens,
+        progressed: wave_opens,
+        ..super::find(state, open.id.as_str())?.clone()
+    })
+}
+
+impl Rollout {
+    /// Whether it has ended with failed tenants, and has migrated none.
+    pub(super) fn has_only_failures(&self) -> bool {
+        let waves = || self.totals.iter().flat_map(|totals| &totals.waves);
+        waves().any(|wave| wave.failed > 0) && waves().all(|wave| wave.done == 0)
+    }
+
+    /// No tenant has failed, but none can be migrated until the command is run again.
+    pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
+        if self.status == Status::Running && operation.actor == self.actor {
+            self.status = Status::Halted;
+            self.detail = format!("`reeve rollout exec` is not running, or cannot reach the agent: {detail}");
+        }
+    }
+}

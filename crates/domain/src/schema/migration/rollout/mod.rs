@@ -1,0 +1,249 @@
+//! Rollouts, which migrate a channel's tenants in waves and pause when too many fail.
+//!
+//! ```text
+//! running ◄─► paused ─► aborted        any of them ─(rollback)─► running ◄─► paused
+//!    └─► done                                                       └─► rolled back
+//! ```
+//! A rollout does not store which tenants are done. That follows from their versions, so one that is created or
+//! restored meanwhile is picked up like any other.
+
+mod advance;
+mod exec;
+mod manage;
+mod new_tenants;
+mod progress;
+mod start;
+mod waves;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+pub use self::advance::{Advance, Move};
+pub(super) use self::advance::{advance, migration_ended};
+pub(super) use self::exec::exec;
+pub use self::exec::{Exec, JOBS, NO_RUNNER};
+pub(super) use self::manage::manage;
+pub use self::manage::{Action, Manage};
+pub(crate) use self::manage::{channel_replaced, pause_restored};
+pub use self::progress::{Counts, Stage, Totals};
+pub(super) use self::start::start;
+pub use self::start::{Budget, PER_INSTANCE, Start};
+pub use self::waves::{Canary, WAVES_MAX, WaveRule};
+use super::migrate::LockLimits;
+use crate::digest::{self, Hash};
+use crate::ids::{OperationId, Revision, RolloutId, Stamp, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// How a rollout's resource name begins in audit records.
+pub(crate) const RESOURCE_PREFIX: &str = "rollout/";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rollout {
+    pub id: RolloutId,
+    pub channel: Name,
+    pub status: Status,
+    pub is_rolling_back: bool,
+    /// The version that most of the selected tenants had, including those that were up to date.
+    pub from: u32,
+    pub to: u32,
+    pub selection: Selection,
+    /// Their names. The last one also takes the tenants that come later.
+    pub waves: Vec<String>,
+    pub has_canary: bool,
+    /// Index into `waves`.
+    pub wave: u32,
+    pub per_instance: u32,
+    pub max_failures: u32,
+    pub soak_ms: u64,
+    pub locks: LockLimits,
+    /// Emptied when the channel's next rollout starts.
+    pub members: OrdMap<TenantId, Member>,
+    pub failures: OrdMap<TenantId, Failure>,
+    /// Who or what paused it.
+    pub detail: String,
+    /// When it last started or finished something; the end of the soak time while that lasts.
+    pub progressed: Stamp,
+    /// The current wave starts no migration before this.
+    pub wave_opens: Stamp,
+    /// Set when it has ended.
+    pub totals: Option<Totals>,
+    pub actor: String,
+    pub created: Stamp,
+    pub ended: Option<Stamp>,
+    /// Orders the rollouts.
+    pub started: Revision,
+    /// Set if the actor's own command migrates the tenants: how many run at once, on all instances together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    Running,
+    /// By an operator.
+    Paused,
+    /// Paused by a failed canary or by its failure budget.
+    Halted,
+    Done,
+    Aborted,
+    RolledBack,
+}
+
+/// Which of the channel's tenants a rollout is for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Selection {
+    /// Any of these; empty: any region.
+    pub regions: Vec<Name>,
+    /// All of these.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A tenant that the rollout has to migrate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Member {
+    pub wave: u32,
+    /// Where a rollback takes it.
+    pub from: u32,
+}
+
+/// Why a tenant was not migrated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failure {
+    /// Unset if the migration was refused.
+    pub operation: Option<OperationId>,
+    pub code: String,
+    pub detail: String,
+    /// An operator chose to go on without it, so it does not count against the budget.
+    pub is_skipped: bool,
+}
+
+impl Rollout {
+    pub fn is_open(&self) -> bool {
+        self.ended.is_none()
+    }
+
+    /// The version that it takes the channel to.
+    pub fn version(&self) -> u32 {
+        if self.is_rolling_back { self.from } else { self.to }
+    }
+
+    /// The version that it takes one tenant to.
+    pub fn goal(&self, tenant: &TenantId) -> u32 {
+        match self.members.get(tenant).filter(|_| self.is_rolling_back) {
+            Some(member) => member.from,
+            None => self.version(),
+        }
+    }
+
+    /// For an audit record. The members are left out, because they may be thousands.
+    pub(crate) fn hash(&self) -> Hash {
+        digest::of(&Rollout { members: OrdMap::new(), failures: OrdMap::new(), ..self.clone() })
+    }
+
+    fn refuse(&self, next: impl Into<String>) -> Refusal {
+        Refusal::RolloutState {
+            rollout: self.id.clone(),
+            state: self.status.name().to_owned(),
+            next: next.into(),
+        }
+    }
+
+    fn end(&mut self, state: &State, at: Stamp, status: Status) {
+        self.totals = Some(self.count(state));
+        self.status = status;
+        self.ended = Some(at);
+    }
+
+    fn store(self, state: &mut State) -> Change {
+        new_tenants::follow(state, &self);
+        let change = Change::of(format!("{RESOURCE_PREFIX}{}", self.id));
+        state.migrations.rollouts.insert(self.id.clone(), Arc::new(self));
+        change
+    }
+
+    /// Makes its version the one that the channel's tenants should have from now on.
+    fn set_current(&self, state: &mut State) {
+        let is_decisive = match crate::schema::code_migrations::is_exec(state, &self.channel) {
+            true => !self.has_only_failures(),
+            false => self.selection.is_everything(),
+        };
+        let channel = state.schemas.get_mut(&self.channel);
+        if let Some(channel) = channel.filter(|_| is_decisive) {
+            let current = Some(self.version()).filter(|version| *version as usize != channel.versions.len());
+            if channel.current != current {
+                Arc::make_mut(channel).current = current;
+            }
+        }
+    }
+}
+
+impl Status {
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Running => "running",
+            Status::Paused | Status::Halted => "paused",
+            Status::Done => "done",
+            Status::Aborted => "aborted",
+            Status::RolledBack => "rolled back",
+        }
+    }
+}
+
+impl Selection {
+    pub fn is_everything(&self) -> bool {
+        self.regions.is_empty() && self.labels.is_empty()
+    }
+
+    pub fn holds(&self, state: &State, tenant: &Tenant) -> bool {
+        let in_region = || region_of(state, tenant).is_some_and(|region| self.regions.contains(region));
+        (self.regions.is_empty() || in_region())
+            && self.labels.iter().all(|(key, value)| tenant.labels.get(key) == Some(value))
+    }
+}
+
+fn region_of<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Name> {
+    state.groups.get(&tenant.placement.group).map(|group| &group.region)
+}
+
+/// A channel's open rollout.
+pub fn open<'a>(state: &'a State, channel: &Name) -> Option<&'a Rollout> {
+    all(state).find(|rollout| rollout.is_open() && rollout.channel == *channel)
+}
+
+/// Refuses while the channel has an open rollout.
+pub(super) fn check_none_open(state: &State, channel: &Name) -> Result<(), Refusal> {
+    let Some(open) = open(state, channel) else {
+        return Ok(());
+    };
+    let id = &open.id;
+    Err(open.refuse(format!(
+        "a channel has one rollout at a time: see `reeve rollout status {id}`, then resume or abort it"
+    )))
+}
+
+/// Every rollout that is kept, in no order.
+pub fn all(state: &State) -> impl Iterator<Item = &Rollout> {
+    state.migrations.rollouts.values().map(AsRef::as_ref)
+}
+
+fn latest<'a>(state: &'a State, channel: &str) -> Option<&'a Rollout> {
+    let of_channel = all(state).filter(|rollout| rollout.channel.as_str() == channel);
+    of_channel.max_by_key(|rollout| rollout.started)
+}
+
+/// The rollout with this id, or the latest of the channel with this name.
+pub fn find<'a>(state: &'a State, text: &str) -> Result<&'a Rollout, Refusal> {
+    let by_id = RolloutId::parse(text).ok().and_then(|id| state.migrations.rollouts.get(&id));
+    let found = by_id.map(AsRef::as_ref).or_else(|| latest(state, text));
+    found.ok_or_else(|| Refusal::RolloutNotFound(text.to_owned()))
+}

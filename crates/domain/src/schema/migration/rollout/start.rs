@@ -1,0 +1,193 @@
+//! Starts a rollout: selects its tenants and fixes its waves.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::waves::{self, Canary, WaveRule};
+use super::{Member, Rollout, Selection, Stage, Status};
+use crate::ids::{RolloutId, Stamp};
+use crate::machine::operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::migration::migrate::{self, LockLimits, is_in_use};
+use crate::schema::migration::versions;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// How many tenants may be migrated at once on one instance.
+pub const PER_INSTANCE: RangeInclusive<u32> = 1..=64;
+const ENDED_MAX: usize = 100;
+/// Failures that are kept of a rollout that is no longer its channel's latest.
+const OLD_FAILURES_MAX: usize = 20;
+
+/// How many tenants may fail before the rollout pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Budget {
+    Count(u32),
+    Percent(u32),
+}
+
+impl Budget {
+    /// Reads `3` or `2%`.
+    pub fn parse(text: &str) -> Option<Budget> {
+        match text.trim().strip_suffix('%') {
+            Some(percent) => percent.trim().parse().ok().filter(|p| *p <= 100).map(Budget::Percent),
+            None => text.trim().parse().ok().map(Budget::Count),
+        }
+    }
+
+    pub(super) fn of(self, tenants: usize) -> u32 {
+        match self {
+            Budget::Count(count) => count,
+            Budget::Percent(percent) => (tenants * percent as usize / 100) as u32,
+        }
+    }
+}
+
+/// An order to start a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub id: RolloutId,
+    pub channel: Name,
+    /// A number or name. Empty: the newest.
+    pub version: String,
+    pub selection: Selection,
+    pub canary: Canary,
+    pub waves: Vec<WaveRule>,
+    pub per_instance: u32,
+    pub max_failures: Budget,
+    pub soak_ms: u64,
+    pub locks: LockLimits,
+}
+
+impl Start {
+    pub(in crate::schema::migration) fn summary(&self) -> String {
+        let version = if self.version.is_empty() { "its newest" } else { &self.version };
+        format!("{} to {version}", self.channel)
+    }
+}
+
+pub(in crate::schema::migration) fn start(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Start,
+) -> Result<Change, Refusal> {
+    let to = check(state, &order)?;
+    let mut rollout = Rollout {
+        id: order.id,
+        channel: order.channel,
+        status: Status::Running,
+        is_rolling_back: false,
+        from: to,
+        to,
+        selection: order.selection,
+        waves: Vec::new(),
+        has_canary: false,
+        wave: 0,
+        per_instance: order.per_instance,
+        max_failures: 0,
+        soak_ms: order.soak_ms,
+        locks: order.locks,
+        members: OrdMap::new(),
+        failures: OrdMap::new(),
+        detail: String::new(),
+        progressed: at,
+        wave_opens: at,
+        totals: None,
+        actor: actor.to_owned(),
+        created: at,
+        ended: None,
+        started: state.revision.next(),
+        jobs: None,
+    };
+    let is_due = |tenant: &&Tenant| {
+        tenant.schema.channel == rollout.channel
+            && is_in_use(tenant)
+            && rollout.stage(state, tenant) == Some(Stage::Waiting)
+    };
+    let tenants: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_due).collect();
+    for tenant in &tenants {
+        operation::check_supported(
+            state,
+            &state.group(&tenant.placement.group)?.primary,
+            migrate::goal(state, &rollout.channel),
+        )?;
+    }
+    rollout.from = most_common_version(state, &rollout);
+    rollout.max_failures = order.max_failures.of(tenants.len());
+    let division = waves::divide(state, tenants, &order.canary, &order.waves)?;
+    rollout.has_canary = division.has_canary;
+    for (wave, (name, tenants)) in (0..).zip(division.waves) {
+        rollout.waves.push(name);
+        for tenant in tenants {
+            // A rollback must not take away a version that the tenant had beyond a gap.
+            let from = versions::highest(state, tenant);
+            rollout.members.insert(tenant.id.clone(), Member { wave, from });
+        }
+    }
+    let totals = rollout.count(state);
+    if totals.first_unfinished().is_none() {
+        rollout.end(state, at, Status::Done);
+        if totals.ahead == 0 {
+            rollout.set_current(state);
+        }
+    }
+    retire_earlier(state, &rollout);
+    Ok(rollout.store(state))
+}
+
+/// A rollback gives this version to new tenants. Tenants that are up to date count too, so that rolling back a few
+/// that were far behind does not take the channel back with them.
+fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
+    let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
+    for tenant in state.tenants.values() {
+        let schema = &tenant.schema;
+        let is_selected = schema.channel == rollout.channel && rollout.selection.holds(state, tenant);
+        if is_selected && is_in_use(tenant) && schema.target == 0 {
+            *by_version.entry(schema.applied.min(rollout.to)).or_default() += 1;
+        }
+    }
+    let most_common = by_version.into_iter().max_by_key(|(_, count)| *count);
+    most_common.map_or(rollout.to, |(version, _)| version)
+}
+
+/// Returns the version to go to.
+fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
+    let channel = versions::pushed(state, &order.channel)?;
+    if state.migrations.rollouts.contains_key(&order.id) {
+        return Err(Refusal::AlreadyExists(format!("rollout {}", order.id)));
+    }
+    super::check_none_open(state, &order.channel)?;
+    if let Some(unknown) = order.selection.regions.iter().find(|name| !state.regions.contains_key(*name)) {
+        return Err(Refusal::RegionUnknown(unknown.clone()));
+    }
+    for (key, value) in &order.selection.labels {
+        waves::check_label(state, "labels", key, Some(value))?;
+    }
+    match order.version.as_str() {
+        "" => Ok(channel.versions.len() as u32),
+        text => crate::schema::migration::version_names::resolve(state, &order.channel, channel, text),
+    }
+}
+
+/// Keeps the state small. Only a channel's latest rollout that migrated anything can be rolled back.
+fn retire_earlier(state: &mut State, new: &Rollout) {
+    let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
+    for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {
+        old.members.clear();
+        old.failures = old.failures.take(OLD_FAILURES_MAX);
+        old.store(state);
+    }
+    let mut ended: Vec<_> = super::all(state).filter(|old| !old.is_open()).collect();
+    ended.sort_by_key(|old| Reverse(old.started));
+    let oldest: Vec<RolloutId> = ended.iter().skip(ENDED_MAX - 1).map(|old| old.id.clone()).collect();
+    for id in oldest {
+        state.migrations.rollouts.remove(&id);
+    }
+}

@@ -1,0 +1,122 @@
+//! The operation that tries a push or an import on a scratch database.
+//!
+//! The scratch database is that of a tenant which never becomes active, and is removed however the trial ends. For a
+//! push, that tenant is on a copy of the channel, so no other tenant can get the files before they have passed.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, Task, Workflow};
+use crate::machine::operation::{Executor, Goal, Kind, Operation};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::schema::migration::build_template;
+use crate::schema::{self, Push};
+use crate::tenant::{self, Create};
+use crate::values::Name;
+
+/// How the names of a push's scratch tenant and of its channel begin.
+pub const PREFIX: &str = "trial-";
+
+const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
+const AFTER: [Goal; 5] =
+    [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
+
+/// An order to run a push's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TryPush {
+    /// Its channel is the name for the copy.
+    pub create: Create,
+    pub push: Push,
+    /// Runs the versions that the baseline stands for in its place.
+    pub without_baseline: bool,
+}
+
+/// An order to load a dump that the actor sends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TryImport {
+    pub create: Create,
+    pub load: Load,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Load {
+    /// `None`: as the dump's migration history says.
+    pub schema_version: Option<u32>,
+    pub accept_differences: bool,
+}
+
+/// The task of the operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Trial {
+    /// With the name of the channel's copy.
+    Push(Name),
+    Import(Load),
+}
+
+pub(super) fn try_push(state: &mut State, at: Stamp, actor: &str, order: TryPush) -> Result<Change, Refusal> {
+    let TryPush { mut create, push, without_baseline } = order;
+    if state.schemas.contains_key(&create.channel) {
+        return Err(Refusal::AlreadyExists(format!("channel {}", create.channel)));
+    }
+    schema::push_copy(state, at, &push, &create.channel)?;
+    if let Some(copy) = state.schemas.get_mut(&create.channel).filter(|_| without_baseline) {
+        Arc::make_mut(copy).baseline = None;
+    }
+    create.regions = build_template::regions(state, &create, &push.channel)?;
+    let trial = Trial::Push(create.channel.clone());
+    start(state, at, actor, create, trial)
+}
+
+pub(super) fn try_import(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    mut order: TryImport,
+) -> Result<Change, Refusal> {
+    order.create.claims.clear();
+    start(state, at, actor, order.create, Trial::Import(order.load))
+}
+
+fn start(state: &mut State, at: Stamp, actor: &str, create: Create, trial: Trial) -> Result<Change, Refusal> {
+    let own: &[Goal] = match trial {
+        Trial::Push(_) => &[Goal::Migrate, Goal::Seed, Goal::Probe, Goal::Audit],
+        Trial::Import(_) => &[Goal::LoadDatabase],
+    };
+    let goals = BEFORE.iter().chain(own).chain(&AFTER);
+    let new = NewTask {
+        id: create.operation.clone(),
+        kind: Kind::Onboard,
+        tenant: create.id.clone(),
+        task: Task::Trial(trial),
+        steps: goals.map(|goal| (*goal, Executor::Primary)).collect(),
+        turn: create.turn,
+    };
+    tenant::reserve(state, at, create, None)?;
+    task::start(state, at, actor, new)
+}
+
+impl Workflow for Trial {
+    fn check(&self, _state: &State, _tenant: &TenantId) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn skips_undo(&self, goal: Goal) -> bool {
+        goal == Goal::CloseDoors
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        let mut others = state.tenants.values().filter(|tenant| tenant.id != operation.tenant);
+        if let Trial::Push(copy) = self
+            && others.all(|tenant| tenant.schema.channel != *copy)
+        {
+            schema::delete::remove(state, at, copy);
+        }
+    }
+}

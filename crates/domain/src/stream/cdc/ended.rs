@@ -1,0 +1,121 @@
+//! Streams whose tenant was deleted or has left the channel, kept until their sinks have the last event.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Cdc, EDIT_CAPABILITY, RESOURCE_PREFIX, Sink, Stream, status};
+use crate::cluster::version;
+use crate::group::Group;
+use crate::ids::{Stamp, StreamId, TenantId};
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+use crate::values::{Name, Slug};
+
+/// For so long an agent tries to send the last event.
+pub const KEPT_MS: u64 = 24 * 3_600_000;
+
+/// What an agent needs to send a stream's last event.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ended {
+    /// The definition that `secrets` are sealed to.
+    pub definition: StreamId,
+    pub tenant: TenantId,
+    pub slug: Slug,
+    /// The tenant's last group, whose primary sends the event.
+    pub group: Name,
+    /// Above all that the stream has had.
+    pub generation: u64,
+    pub reason: Reason,
+    pub at: Stamp,
+    pub sink: Sink,
+    pub secrets: Sealed,
+    /// Until when the signing secret from before the last rotation also signs.
+    pub former_secret_until: Option<Stamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reason {
+    TenantDeleted,
+    LeftChannel,
+}
+
+impl Reason {
+    /// As the last event has it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Reason::TenantDeleted => "tenant_deleted",
+            Reason::LeftChannel => "left_channel",
+        }
+    }
+}
+
+impl Ended {
+    pub fn has_expired(&self, now: Stamp) -> bool {
+        now.millis_since(self.at) >= KEPT_MS
+    }
+}
+
+/// The ended streams whose last event the primary of this group should send now.
+pub fn ordered<'a>(
+    state: &'a State,
+    group: &'a Group,
+    now: Stamp,
+) -> impl Iterator<Item = (&'a StreamId, &'a Ended)> {
+    let primary = group.primary_member();
+    let is_capable = primary.is_some_and(|member| member.facts.steps.contains(EDIT_CAPABILITY));
+    state.cdc.ended.iter().filter(move |(_, ended)| {
+        is_capable
+            && ended.group == group.name
+            && !ended.has_expired(now)
+            && status::check_host(state, &ended.sink).is_ok()
+    })
+}
+
+/// The ended stream with this id, if this agent is the primary of its last group.
+pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a Ended> {
+    let ended = state.cdc.ended.get(id)?;
+    let group = state.groups.get(&ended.group)?;
+    state.is_primary(group, agent).then_some(ended)
+}
+
+/// Called before streams are removed, while their tenant exists. One that never ran has sent nothing, and needs no end.
+pub(crate) fn keep(state: &mut State, reason: Reason, is_removed: impl Fn(&Stream) -> bool) {
+    if state.cluster.version < version::RELEASE_0_3 {
+        return;
+    }
+    let streams = state.cdc.streams.values();
+    for stream in streams.filter(|stream| stream.accepted && is_removed(stream)) {
+        let definition = state.cdc.definitions.get(&stream.definition);
+        let Some((definition, tenant)) = definition.zip(state.tenants.get(&stream.tenant)) else {
+            continue;
+        };
+        let ended = Ended {
+            definition: stream.definition.clone(),
+            tenant: tenant.id.clone(),
+            slug: tenant.slug.clone(),
+            group: tenant.placement.group.clone(),
+            generation: stream.generation.saturating_add(1),
+            reason,
+            at: state.clock,
+            sink: definition.spec.sink.clone(),
+            secrets: definition.spec.secrets.clone(),
+            former_secret_until: definition.spec.former_secret_until,
+        };
+        state.cdc.ended.insert(stream.id.clone(), ended);
+    }
+}
+
+/// Removes ended streams with their secrets, whether or not their last events were sent.
+pub(crate) fn forget(cdc: &mut Cdc, is_forgotten: impl Fn(&Ended) -> bool) {
+    let all = std::mem::take(&mut cdc.ended).into_iter();
+    cdc.ended = all.filter(|(_, ended)| !is_forgotten(ended)).collect();
+}
+
+pub(super) fn expire(state: &mut State, at: Stamp) -> Change {
+    let before = state.cdc.ended.len();
+    forget(&mut state.cdc, |ended| ended.has_expired(at));
+    match state.cdc.ended.len() == before {
+        true => Change::none(),
+        false => Change::of(format!("{RESOURCE_PREFIX}ended")),
+    }
+}

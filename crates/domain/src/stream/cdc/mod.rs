@@ -1,0 +1,407 @@
+//! Change streams, which send a tenant's changed rows to a sink.
+//!
+//! ```text
+//! Definition (sink, tables, rules) ─► a Stream for its tenant, or one for each tenant of its channel ─► the primary
+//! ```
+//! Whether a stream may run is never stored: `status` derives it from the tenant, its group and the allowed hosts.
+
+pub mod command;
+pub mod edit;
+pub mod ended;
+pub mod readiness;
+pub mod report;
+pub mod status;
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+pub use command::Order;
+
+use crate::cluster::version;
+use crate::digest;
+use crate::ids::{Epoch, Revision, Stamp, StreamId, TenantId};
+use crate::machine::state::State;
+use crate::secret::Sealed;
+use crate::values::Name;
+
+/// What an agent lists among its steps if it can run streams.
+pub const CAPABILITY: &str = "cdc";
+/// What it lists if it also knows edits, sinks' credentials, several NATS servers, omitted rules and last events.
+pub const EDIT_CAPABILITY: &str = "cdc_edit";
+/// Streams that run in one group. Each has a replication slot and a WAL sender, which reads all of the server's WAL.
+pub const PER_GROUP_MAX: usize = 100;
+/// Streams of one channel.
+pub const PER_CHANNEL_MAX: usize = 8;
+/// Tables that one stream names.
+pub const TABLES_MAX: usize = 5_000;
+/// Of one stream's table names and encoded masking rules together. 2,000 tables of 16 columns need about 900 KiB.
+pub const RULES_BYTES_MAX: usize = 1_280 << 10;
+/// The same two limits in release 0.2, whose agents get the rules of all their streams in every message.
+const TABLES_MAX_0_2: usize = 200;
+const RULES_BYTES_MAX_0_2: usize = 32 << 10;
+/// How audit records name streams.
+pub const RESOURCE_PREFIX: &str = "cdc/";
+
+/// All streams.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cdc {
+    pub definitions: OrdMap<StreamId, Arc<Definition>>,
+    /// A tenant's own stream has the id of its definition.
+    pub streams: OrdMap<StreamId, Stream>,
+    /// Why the last few streams were refused, for the callers that wait for them. Oldest first.
+    pub refused: Vec<Refused>,
+    /// Tenants that were cloned from others, and which channels' streams leave out. Like tombstones, they stay.
+    pub copies: OrdSet<TenantId>,
+    /// Removed streams whose sinks are still to get the last event. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub ended: OrdMap<StreamId, ended::Ended>,
+}
+
+/// What a user asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Definition {
+    pub spec: Spec,
+    pub paused: bool,
+    /// An agent has accepted one of its streams, or there was none to check. Until then, a refusal removes it.
+    pub accepted: bool,
+    pub created: Stamp,
+    pub created_by: String,
+    /// Left out until the first edit.
+    #[serde(default, skip_serializing_if = "edit::Edits::is_empty")]
+    pub edits: edit::Edits,
+}
+
+/// What a definition sends, and where. An edit replaces all but `id` and `source`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Spec {
+    pub id: StreamId,
+    pub source: Source,
+    pub sink: Sink,
+    /// As "schema.table". Empty: all tables.
+    pub tables: Vec<String>,
+    /// The masking rules, encoded as agents receive them.
+    #[serde(with = "serde_bytes")]
+    pub mask: Option<Vec<u8>>,
+    /// The whole URL, the credentials, the signing secrets and the masking key.
+    pub secrets: Sealed,
+    /// The kinds of credentials in `secrets`, such as "bearer_token". Left out while empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub credentials: Vec<String>,
+    /// Until when the signing secret from before the last rotation also signs. Left out without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_secret_until: Option<Stamp>,
+}
+
+/// Whose rows are sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    Tenant(TenantId),
+    Channel(Name),
+}
+
+/// Where rows are sent. Nothing here is secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Sink {
+    /// The scheme, host and port, and for NATS the subject.
+    pub url: String,
+    pub host: String,
+    pub region: Name,
+}
+
+/// One tenant's rows on their way to one sink.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Stream {
+    pub id: StreamId,
+    pub definition: StreamId,
+    pub tenant: TenantId,
+    /// When it came to its group. The latest streams are those that a full group does not run.
+    pub arrived: Revision,
+    /// Paused by itself, among the streams of a channel.
+    pub paused: bool,
+    /// An agent has found that its tables can be streamed.
+    pub accepted: bool,
+    pub generation: u64,
+    /// Why this generation began. Empty for the first.
+    pub gap: String,
+    /// `None` until the sink has stored this generation's snapshot.
+    pub position: Option<Position>,
+    /// When `position` was committed.
+    pub position_time: Stamp,
+    /// The first edit of tables or rules that the sink's rows may not follow yet. Left out while 0: there is none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub outdated_by: u64,
+    /// The last proposed edit that its agent has checked. Left out while 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub checked: u64,
+}
+
+/// The point in the WAL up to which the sink has stored all changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Position {
+    pub lsn: u64,
+    /// That of the primary which reported it.
+    pub epoch: Epoch,
+}
+
+/// A stream that was removed because an agent refused it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Refused {
+    pub id: StreamId,
+    /// The tenant whose tables were checked.
+    pub tenant: TenantId,
+    pub why: String,
+}
+
+impl Cdc {
+    pub fn is_empty(&self) -> bool {
+        *self == Cdc::default()
+    }
+
+    /// The tenant of a stream, or `None` for a channel's stream and an unknown id.
+    pub fn tenant_of(&self, id: &StreamId) -> Option<&TenantId> {
+        self.streams.get(id).map(|stream| &stream.tenant)
+    }
+
+    /// The stream with this id, or the streams of the channel's stream with this id.
+    pub fn named<'a>(&'a self, id: &'a StreamId) -> impl Iterator<Item = &'a Stream> {
+        let all = self.streams.values();
+        all.filter(move |stream| stream.id == *id || stream.definition == *id)
+    }
+
+    fn remove_definition(&mut self, id: &StreamId) {
+        self.definitions.remove(id);
+        self.remove_streams(|stream| stream.definition == *id);
+        ended::forget(self, |ended| ended.definition == *id);
+    }
+
+    fn remove_streams(&mut self, is_removed: impl Fn(&Stream) -> bool) {
+        for stream in self.streams.clone().values().filter(|stream| is_removed(stream)) {
+            self.streams.remove(&stream.id);
+            self.definitions.remove(&stream.id);
+        }
+        edit::prune(self);
+    }
+
+    fn edit_streams(&mut self, is_edited: impl Fn(&Stream) -> bool, edit: impl Fn(&mut Stream)) {
+        for stream in self.streams.clone().values().filter(|stream| is_edited(stream)) {
+            self.streams.get_mut(&stream.id).into_iter().for_each(&edit);
+        }
+        edit::prune(self);
+    }
+
+    /// What an audit record about `resource` covers. Other definitions' rules are left out: they may have megabytes.
+    pub(crate) fn digest(&self, resource: &str) -> digest::Hash {
+        let id = StreamId::parse(resource.trim_start_matches(RESOURCE_PREFIX)).ok();
+        let named = id.and_then(|id| self.definitions.get(&id));
+        let others = self.definitions.iter();
+        let others =
+            others.map(|(id, known)| (id, known.accepted, known.edits.changed, known.edits.pending()));
+        let others: Vec<_> = others.collect();
+        digest::of(&(resource, named, others, &self.streams, &self.refused, &self.ended))
+    }
+}
+
+impl Definition {
+    /// What an agent must list among its steps to run its streams.
+    pub fn capability(&self) -> &'static str {
+        match self.edits.is_empty() {
+            true => self.spec.capability(),
+            false => EDIT_CAPABILITY,
+        }
+    }
+}
+
+impl Spec {
+    fn capability(&self) -> &'static str {
+        let authority = self.sink.url.split('/').nth(2).unwrap_or_default();
+        let is_new = !self.credentials.is_empty()
+            || self.former_secret_until.is_some()
+            || authority.contains(',')
+            || self.tables.len() > TABLES_MAX_0_2
+            || self.rules_bytes() > RULES_BYTES_MAX_0_2;
+        if is_new { EDIT_CAPABILITY } else { CAPABILITY }
+    }
+
+    pub fn rules_bytes(&self) -> usize {
+        rules_bytes(&self.tables, self.mask.as_deref())
+    }
+
+    /// Whether both have the same tables and masking rules.
+    fn has_rules_of(&self, other: &Spec) -> bool {
+        self.tables == other.tables && self.mask == other.mask
+    }
+}
+
+/// The size that [`RULES_BYTES_MAX`] limits.
+pub fn rules_bytes(tables: &[String], mask: Option<&[u8]>) -> usize {
+    tables.iter().map(String::len).sum::<usize>() + mask.map_or(0, <[u8]>::len)
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl Source {
+    pub fn tenant(&self) -> Option<&TenantId> {
+        match self {
+            Source::Tenant(tenant) => Some(tenant),
+            Source::Channel(_) => None,
+        }
+    }
+
+    pub fn channel(&self) -> Option<&Name> {
+        match self {
+            Source::Tenant(_) => None,
+            Source::Channel(channel) => Some(channel),
+        }
+    }
+}
+
+impl Stream {
+    fn new(spec: &Spec, tenant: &TenantId, arrived: Revision) -> Stream {
+        let id = match spec.source {
+            Source::Tenant(_) => spec.id.clone(),
+            // A tenant that comes back to a channel gets a new id, so that no generation is used twice.
+            Source::Channel(_) => id_from(&(&spec.id, tenant, arrived)),
+        };
+        Stream {
+            id,
+            definition: spec.id.clone(),
+            tenant: tenant.clone(),
+            arrived,
+            paused: false,
+            accepted: false,
+            generation: 1,
+            gap: String::new(),
+            position: None,
+            position_time: Stamp::default(),
+            outdated_by: 0,
+            checked: 0,
+        }
+    }
+
+    fn begin_generation(&mut self, why: &str) {
+        self.generation = self.generation.saturating_add(1);
+        self.gap = why.to_owned();
+        self.position = None;
+        // The new snapshot replaces whatever followed earlier rules.
+        self.outdated_by = 0;
+    }
+}
+
+/// An id that follows from `seed`.
+pub fn id_from(seed: &impl Serialize) -> StreamId {
+    let hash = digest::of(seed);
+    StreamId::from_random(u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default()))
+}
+
+/// Where a definition's secrets are sealed to.
+pub fn secrets_place(id: &StreamId) -> String {
+    format!("{RESOURCE_PREFIX}{id}")
+}
+
+/// The sinks that get a tenant's rows, whether or not their streams run now.
+pub fn sinks_of<'a>(
+    state: &'a State,
+    tenant: &'a TenantId,
+) -> impl Iterator<Item = (&'a StreamId, &'a Sink)> {
+    let own = state.cdc.streams.values().filter(move |stream| stream.tenant == *tenant);
+    own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
+}
+
+/// Whether a group has streams that are `accepted`, or that are not. Only the former need `wal_level = logical`: a
+/// stream that may still be refused must not restart PostgreSQL.
+pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
+    let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
+    let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
+    tenants.any(|tenant| tenant.placement.group == *group)
+}
+
+/// Removes the streams of a tenant that is about to be removed.
+pub(crate) fn remove_tenant(state: &mut State, tenant: &TenantId) {
+    end_streams(state, ended::Reason::TenantDeleted, |stream| stream.tenant == *tenant);
+    state.cdc.refused.retain(|refused| refused.tenant != *tenant);
+}
+
+fn end_streams(state: &mut State, reason: ended::Reason, is_removed: impl Fn(&Stream) -> bool) {
+    crate::tenant::lineage::remember_sinks(state, &is_removed);
+    ended::keep(state, reason, &is_removed);
+    state.cdc.remove_streams(is_removed);
+}
+
+/// Whether a channel's new tenants get a stream.
+pub(crate) fn is_channel_streamed(state: &State, channel: &Name) -> bool {
+    let mut definitions = state.cdc.definitions.values();
+    definitions.any(|definition| definition.spec.source.channel() == Some(channel))
+}
+
+/// Gives a new tenant, or one whose channel has changed, the streams of its channel and of no other.
+pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
+    let Some(tenant) = state.tenants.get(id).filter(|_| !state.cdc.copies.contains(id)) else {
+        return;
+    };
+    let of_channel =
+        |definition: &&Arc<Definition>| definition.spec.source.channel() == Some(&tenant.schema.channel);
+    let wanted: Vec<Arc<Definition>> = state.cdc.definitions.values().filter(of_channel).cloned().collect();
+    let is_wanted = |stream: &Stream| wanted.iter().any(|known| known.spec.id == stream.definition);
+    let is_removed =
+        |stream: &Stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream);
+    end_streams(state, ended::Reason::LeftChannel, is_removed);
+    let (cdc, arrived) = (&mut state.cdc, state.revision.next());
+    for definition in &wanted {
+        if !cdc.named(&definition.spec.id).any(|stream| stream.tenant == *id) {
+            let stream = Stream::new(&definition.spec, id, arrived);
+            cdc.streams.insert(stream.id.clone(), stream);
+        }
+    }
+}
+
+/// Keeps channels' streams from sending a copy's rows.
+pub(crate) fn mark_copy(state: &mut State, id: &TenantId) {
+    if state.cluster.version >= version::RELEASE_0_2 {
+        state.cdc.copies.insert(id.clone());
+    }
+}
+
+/// Begins a new generation, since the slot did not come along to the tenant's new database.
+pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved: bool) {
+    let revision = state.revision.next();
+    state.cdc.edit_streams(
+        |stream| stream.tenant == *tenant,
+        |stream| match has_moved {
+            true => {
+                stream.arrived = revision;
+                stream.begin_generation("the tenant moved to another group");
+            }
+            false => stream.begin_generation("the tenant's database was restored"),
+        },
+    );
+}
+
+/// Pauses every stream of a restored registry: it may have been removed after the copy was made. Generations of the
+/// lost time are skipped, since each took a revision.
+pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
+    let (cdc, tenants) = (&mut state.cdc, &state.tenants);
+    cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));
+    cdc.ended.clear();
+    cdc.edit_streams(
+        |_| true,
+        |stream| {
+            stream.generation = stream.generation.saturating_add(revision_bump);
+            stream.begin_generation("the registry was restored from a backup");
+        },
+    );
+    for (id, mut definition) in cdc.definitions.clone() {
+        Arc::make_mut(&mut definition).paused = true;
+        cdc.definitions.insert(id, definition);
+    }
+}

@@ -1,0 +1,257 @@
+//! What primaries report about streams. It stays in the leader's memory, and little of it is committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::status::Phase;
+use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, ended};
+use crate::ids::{Stamp, StreamId};
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// A position that merely advances is committed this often.
+const POSITION_EVERY_MS: u64 = 600_000;
+const REFUSED_MAX: usize = 32;
+const TEXT_CHARS_MAX: usize = 1_000;
+
+/// The last report on each stream.
+pub type Observations = BTreeMap<StreamId, Observed>;
+
+/// One report on one stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observed {
+    pub agent: Name,
+    pub received: Stamp,
+    pub generation: u64,
+    pub phase: Phase,
+    /// Its tables have passed the check, whatever has failed since.
+    pub accepted: bool,
+    pub position: Option<Position>,
+    pub lag_bytes: u64,
+    pub lag_seconds: u64,
+    pub error: String,
+    /// Why the stream cannot continue from its position. Empty if it can.
+    pub gap: String,
+    /// What it waits for, as a sentence that begins with "waiting for". Empty if it does not wait.
+    pub waiting: String,
+    /// The tables that are being sent again, and why.
+    pub resending: String,
+    /// The last edit whose tables the sink has stored completely.
+    pub applied_edit: u64,
+    /// The last proposed edit that the agent has checked.
+    pub checked_proposal: u64,
+    /// Why that edit cannot be streamed. Empty if it can.
+    pub proposal_error: String,
+    /// The sink has stored the stream's last event.
+    pub ended: bool,
+}
+
+/// What must be committed of a primary's reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub agent: Name,
+    pub updates: Vec<Update>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Update {
+    pub stream: StreamId,
+    /// The update is ignored in any other.
+    pub generation: u64,
+    pub news: News,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum News {
+    Accepted,
+    Refused(String),
+    Gap(String),
+    Position(Position),
+    /// The sink's rows follow this edit.
+    Applied(u64),
+    /// The agent has checked a proposed edit. `error` is empty if it passed.
+    Checked {
+        proposal: u64,
+        error: String,
+    },
+    /// The sink has stored the last event.
+    Ended,
+}
+
+/// An agent's text as it is stored and shown.
+pub fn printable(text: &str) -> String {
+    let plain = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    plain.take(TEXT_CHARS_MAX).collect()
+}
+
+/// The stream with this id, if this agent is the primary of its tenant's group.
+pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a Stream> {
+    let stream = state.cdc.streams.get(id)?;
+    let group = state.groups.get(&state.tenants.get(&stream.tenant)?.placement.group)?;
+    state.is_primary(group, agent).then_some(stream)
+}
+
+/// What to commit, if anything cannot wait. Positions that could wait come along, so a group has one timer.
+pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
+    let (mut updates, mut is_due) = (Vec::new(), false);
+    let mut examined = BTreeSet::new();
+    for (id, seen) in observed {
+        let mut all = Vec::new();
+        if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
+            // The position comes first, and so is committed with the edit that it completes.
+            all.extend(news(state, stream, seen, now));
+            let of_edits = news_of_edits(state, stream, seen, &mut examined);
+            all.extend(of_edits.into_iter().map(|news| (news, true)));
+        }
+        if seen.ended && is_ended(state, agent, id, seen.generation) {
+            all.push((News::Ended, true));
+        }
+        for (news, is_urgent) in all {
+            is_due |= is_urgent;
+            updates.push(Update { stream: id.clone(), generation: seen.generation, news });
+        }
+    }
+    is_due.then(|| Report { agent: agent.clone(), updates })
+}
+
+/// What State lacks of a report, and whether it must be committed now.
+fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(News, bool)> {
+    if seen.phase == Phase::Refused && !state.cdc.definitions.get(&stream.definition)?.accepted {
+        return Some((News::Refused(seen.error.clone()), true));
+    }
+    if !seen.gap.is_empty() {
+        return Some((News::Gap(seen.gap.clone()), true));
+    }
+    let Some(position) = seen.position.filter(|position| advances(stream, *position)) else {
+        let has_passed = seen.accepted
+            || matches!(seen.phase, Phase::AwaitingRestart | Phase::Snapshot | Phase::Streaming);
+        return (has_passed && !stream.accepted).then_some((News::Accepted, true));
+    };
+    let is_urgent = stream.position.is_none_or(|stored| {
+        position.epoch != stored.epoch || now.millis_since(stream.position_time) >= POSITION_EVERY_MS
+    });
+    Some((News::Position(position), is_urgent))
+}
+
+/// `examined` has the definitions whose proposals were already tested for completeness.
+fn news_of_edits<'a>(
+    state: &State,
+    stream: &'a Stream,
+    seen: &Observed,
+    examined: &mut BTreeSet<&'a StreamId>,
+) -> Vec<News> {
+    let Some(definition) = state.cdc.definitions.get(&stream.definition) else {
+        return Vec::new();
+    };
+    let (edits, mut all) = (&definition.edits, Vec::new());
+    if stream.outdated_by != 0 && seen.applied_edit == edits.in_force {
+        all.push(News::Applied(seen.applied_edit));
+    }
+    let proposal = edits.pending();
+    // The last tenant that it waited for may have left, or its agent gone silent.
+    let mut is_complete =
+        || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
+    if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {
+        let error = seen.proposal_error.clone();
+        all.push(News::Checked { proposal, error });
+    }
+    all
+}
+
+fn is_ended(state: &State, agent: &Name, id: &StreamId, generation: u64) -> bool {
+    ended::run_by(state, agent, id).is_some_and(|ended| ended.generation == generation)
+}
+
+fn advances(stream: &Stream, position: Position) -> bool {
+    stream.position.is_none_or(|stored| position.lsn > stored.lsn)
+}
+
+impl Report {
+    pub(super) fn needs_release_0_3(&self) -> bool {
+        let mut all = self.updates.iter().map(|update| &update.news);
+        all.any(|news| matches!(news, News::Applied(_) | News::Checked { .. } | News::Ended))
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let parts = self.updates.iter().map(|update| {
+            let what = match &update.news {
+                News::Accepted => "accepted".to_owned(),
+                News::Refused(_) => "refused".to_owned(),
+                News::Gap(_) => format!("gap after generation {}", update.generation),
+                News::Position(position) => format!("at {}", lsn_text(position.lsn)),
+                News::Applied(edit) => format!("applied edit {edit}"),
+                News::Checked { proposal, error } if error.is_empty() => format!("accepted edit {proposal}"),
+                News::Checked { proposal, .. } => format!("refused edit {proposal}"),
+                News::Ended => "sent its last event".to_owned(),
+            };
+            format!("{} {what}", update.stream)
+        });
+        parts.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// As PostgreSQL writes it.
+pub fn lsn_text(lsn: u64) -> String {
+    format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
+}
+
+pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
+    let before = state.cdc.clone();
+    let mut checked = BTreeSet::new();
+    for update in report.updates {
+        if update.news == News::Ended && is_ended(state, &report.agent, &update.stream, update.generation) {
+            state.cdc.ended.remove(&update.stream);
+        }
+        let stream = run_by(state, &report.agent, &update.stream);
+        if let Some(stream) = stream.filter(|stream| stream.generation == update.generation).cloned() {
+            if let News::Checked { proposal, error } = &update.news {
+                edit::record_check(state, &stream, *proposal, error);
+                checked.insert(stream.definition);
+            } else {
+                record(state, at, stream, update.news);
+            }
+        }
+    }
+    for id in &checked {
+        edit::settle(state, id);
+    }
+    edit::prune(&mut state.cdc);
+    match state.cdc == before {
+        true => Change::none(),
+        false => Change::of(format!("{RESOURCE_PREFIX}agent/{}", report.agent)),
+    }
+}
+
+fn record(state: &mut State, at: Stamp, mut stream: Stream, news: News) {
+    let cdc = &mut state.cdc;
+    let Some(definition) = cdc.definitions.get_mut(&stream.definition) else {
+        return;
+    };
+    match news {
+        News::Refused(why) if !definition.accepted => {
+            cdc.remove_definition(&stream.definition);
+            cdc.refused.push(Refused { id: stream.definition, tenant: stream.tenant, why });
+            if cdc.refused.len() > REFUSED_MAX {
+                cdc.refused.remove(0);
+            }
+            return;
+        }
+        News::Gap(why) => stream.begin_generation(&why),
+        News::Position(position) if advances(&stream, position) => {
+            (stream.position, stream.position_time) = (Some(position), at);
+            stream.accepted = true;
+        }
+        News::Accepted => stream.accepted = true,
+        News::Applied(edit) if edit == definition.edits.in_force => stream.outdated_by = 0,
+        News::Refused(_) | News::Position(_) | News::Applied(_) | News::Checked { .. } | News::Ended => {}
+    }
+    if stream.accepted && !definition.accepted {
+        Arc::make_mut(definition).accepted = true;
+    }
+    cdc.streams.insert(stream.id.clone(), stream);
+}

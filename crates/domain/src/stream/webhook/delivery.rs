@@ -1,0 +1,233 @@
+//! Decides which event a webhook gets next, and when.
+//!
+//! Events go out one at a time, in the log's order. One that fails blocks its subject, which is retried with backoff
+//! while the other subjects go on. A failure of the endpoint as a whole pauses all of them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::event::{Event, EventLog};
+use crate::ids::Stamp;
+use crate::machine::operation::clip;
+
+/// The longest pause of an endpoint that is down.
+const OUTAGE_PAUSE_MAX_MS: u64 = 60_000;
+/// The longest pause of a subject whose event is rejected, and the longest `Retry-After`.
+const REJECTED_PAUSE_MAX_MS: u64 = 300_000;
+/// Limits the rate of requests to an endpoint that rejects everything.
+const AFTER_REJECTION_MS: u64 = 50;
+
+/// How far a webhook's deliveries are. A new leader continues from the one in State.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Progress {
+    /// Every event up to this position is delivered or not wanted, except those of blocked subjects.
+    pub scanned: u64,
+    /// For each blocked subject, the position after which its undelivered events begin.
+    pub blocked: BTreeMap<String, u64>,
+    pub delivered: u64,
+    /// About how many events left the log undelivered. A replay resets it.
+    pub missed: u64,
+    pub failing: Option<Failing>,
+}
+
+/// Since when deliveries fail, and the last error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failing {
+    pub since: Stamp,
+    pub error: String,
+}
+
+/// The result of one request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Delivered,
+    /// The endpoint did not accept this event, and may accept others.
+    Rejected(String),
+    /// The endpoint is down or overloaded.
+    Unavailable {
+        error: String,
+        retry_after_ms: u64,
+    },
+}
+
+impl Progress {
+    /// Goes back to just after this position.
+    pub fn rewind(&mut self, after: u64) {
+        self.scanned = self.scanned.min(after);
+        self.blocked.retain(|_, from| *from < after);
+        self.missed = 0;
+    }
+
+    /// How many retained events are undelivered, of those that `wants` accepts.
+    pub fn pending(&self, log: &EventLog, wants: impl Fn(&Event) -> bool) -> usize {
+        let from = self.blocked.values().copied().fold(self.scanned, u64::min);
+        let settled = |event: &Event| self.blocked.get(event.subject()).copied().unwrap_or(self.scanned);
+        let open = log.after(from).filter(|(position, event)| *position > settled(event));
+        open.filter(|(_, event)| wants(event)).count()
+    }
+}
+
+/// One webhook's deliveries, in the leader's memory.
+#[derive(Clone, Debug, Default)]
+pub struct Delivery {
+    pub progress: Progress,
+    /// For each blocked subject, how often its event was rejected and when it is due again.
+    retries: BTreeMap<String, (u32, Stamp)>,
+    outages: u32,
+    paused_until: Stamp,
+    /// After a failure new events come first, so that failing subjects cannot starve the others.
+    has_just_failed: bool,
+}
+
+impl Delivery {
+    pub fn new(progress: Progress) -> Delivery {
+        Delivery { progress, ..Delivery::default() }
+    }
+
+    /// The event to send now, with its position.
+    pub fn next(
+        &mut self,
+        log: &EventLog,
+        now: Stamp,
+        wants: impl Fn(&Event) -> bool,
+    ) -> Option<(u64, Arc<Event>)> {
+        self.count_missed(log);
+        if now < self.paused_until {
+            return None;
+        }
+        let fresh = self.next_fresh(log, &wants);
+        let next = match fresh {
+            Some(_) if self.has_just_failed => fresh,
+            _ => self.next_retry(log, now, &wants).or(fresh),
+        };
+        if self.progress.blocked.is_empty() {
+            self.progress.failing = None;
+        }
+        next
+    }
+
+    /// Records the result of sending what [`Delivery::next`] returned.
+    pub fn record(&mut self, log: &EventLog, position: u64, event: &Event, outcome: Outcome, now: Stamp) {
+        let subject = event.subject();
+        self.progress.scanned = self.progress.scanned.max(position);
+        self.has_just_failed = outcome != Outcome::Delivered;
+        let rejections = self.retries.remove(subject).map_or(0, |(rejections, _)| rejections);
+        let due = now.plus_millis(backoff_ms(rejections, REJECTED_PAUSE_MAX_MS));
+        let (error, retry, pause_ms) = match outcome {
+            Outcome::Delivered => {
+                self.outages = 0;
+                self.progress.delivered += 1;
+                self.block_at_next(log, subject, position, &|_| true);
+                return;
+            }
+            Outcome::Rejected(error) => {
+                self.outages = 0;
+                (error, (rejections + 1, due), AFTER_REJECTION_MS)
+            }
+            Outcome::Unavailable { error, retry_after_ms } => {
+                let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
+                // While other events get through, the cause may be this event.
+                let retry = match self.outages {
+                    0 => (rejections + 1, due),
+                    _ => (rejections, now),
+                };
+                self.outages += 1;
+                (error, retry, pause_ms.max(retry_after_ms.min(REJECTED_PAUSE_MAX_MS)))
+            }
+        };
+        self.progress.blocked.insert(subject.to_owned(), position - 1);
+        self.retries.insert(subject.to_owned(), retry);
+        self.paused_until = now.plus_millis(pause_ms);
+        self.fail(&error, now);
+    }
+
+    /// Records that nothing may be sent now. The events wait.
+    pub fn hold(&mut self, log: &EventLog, error: &str, now: Stamp) {
+        self.count_missed(log);
+        self.fail(error, now);
+    }
+
+    /// Replays the events after a position, and ends every pause.
+    pub fn rewind(&mut self, after: u64) {
+        self.progress.rewind(after);
+        *self = Delivery::new(std::mem::take(&mut self.progress));
+    }
+
+    fn fail(&mut self, error: &str, now: Stamp) {
+        let since = self.progress.failing.as_ref().map_or(now, |failing| failing.since);
+        let error = clip(error);
+        self.progress.failing = Some(Failing { since, error });
+    }
+
+    /// What has left the log cannot be looked at, so unwanted events count too, and a blocked subject counts once.
+    fn count_missed(&mut self, log: &EventLog) {
+        let (dropped, progress) = (log.dropped(), &mut self.progress);
+        progress.missed += dropped.saturating_sub(progress.scanned);
+        progress.scanned = progress.scanned.max(dropped);
+        let behind = progress.blocked.iter().filter(|(_, from)| **from < dropped);
+        let behind: Vec<String> = behind.map(|(subject, _)| subject.clone()).collect();
+        for subject in behind {
+            self.progress.missed += 1;
+            self.retries.remove(&subject);
+            self.block_at_next(log, &subject, dropped, &|_| true);
+        }
+    }
+
+    fn next_fresh(&mut self, log: &EventLog, wants: &dyn Fn(&Event) -> bool) -> Option<(u64, Arc<Event>)> {
+        for (position, event) in log.after(self.progress.scanned) {
+            if !self.progress.blocked.contains_key(event.subject()) && wants(event) {
+                return Some((position, event.clone()));
+            }
+            self.progress.scanned = position;
+        }
+        None
+    }
+
+    /// The event of the blocked subject that has been due the longest.
+    fn next_retry(
+        &mut self,
+        log: &EventLog,
+        now: Stamp,
+        wants: &dyn Fn(&Event) -> bool,
+    ) -> Option<(u64, Arc<Event>)> {
+        loop {
+            let due = |subject: &String| self.retries.get(subject).map_or(Stamp(0), |(_, due)| *due);
+            let all = self.progress.blocked.iter();
+            let all = all.map(|(subject, from)| (due(subject), *from, subject));
+            let (_, from, subject) = all.min().filter(|(due, ..)| *due <= now)?;
+            let subject = subject.clone();
+            if let Some(found) = self.block_at_next(log, &subject, from, wants) {
+                return Some(found);
+            }
+        }
+    }
+
+    /// Blocks a subject at its first scanned event after a position, or releases it if there is none.
+    fn block_at_next(
+        &mut self,
+        log: &EventLog,
+        subject: &str,
+        after: u64,
+        wants: &dyn Fn(&Event) -> bool,
+    ) -> Option<(u64, Arc<Event>)> {
+        let scanned = self.progress.scanned;
+        let mut skipped = log.after(after).take_while(|(position, _)| *position <= scanned);
+        let Some((position, event)) = skipped.find(|(_, event)| event.subject() == subject && wants(event))
+        else {
+            self.progress.blocked.remove(subject);
+            self.retries.remove(subject);
+            return None;
+        };
+        self.progress.blocked.insert(subject.to_owned(), position - 1);
+        Some((position, event.clone()))
+    }
+}
+
+/// One second, doubled with each earlier failure.
+fn backoff_ms(failures: u32, max_ms: u64) -> u64 {
+    (1_000u64 << failures.min(16)).min(max_ms)
+}

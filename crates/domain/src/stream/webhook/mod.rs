@@ -1,0 +1,306 @@
+//! Webhooks: subscriptions to lifecycle events, and the commands that manage them and the allowed hosts.
+//!
+//! ```text
+//! apply ──► detect (State before and after) ──► EventLog ──► Delivery (the leader, in memory) ──► Progress
+//! ```
+//! An event is committed with the change that it describes, so none is lost between leaders. The log is kept only while a
+//! webhook exists.
+
+pub mod delivery;
+pub(crate) mod detect;
+pub mod event;
+mod update;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::access::identity::token;
+use crate::access::principal::Principal;
+use crate::access::role::Role;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::command::{Description, Effect, Requirement, on_fleet};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::secret::Sealed;
+use crate::values::Name;
+use delivery::Progress;
+use event::{EventLog, EventType};
+pub use update::{Rotation, Update};
+
+/// The most webhooks.
+pub const WEBHOOKS_MAX: usize = 32;
+/// How long a webhook fails before its alert is raised.
+pub const ALERT_AFTER_MS: u64 = 300_000;
+/// How the resources of audit records begin.
+pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
+
+/// Everything about webhooks in State.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Webhooks {
+    pub hooks: OrdMap<Name, Webhook>,
+    pub log: EventLog,
+    /// The version that each running migration has taken its tenant away from.
+    migrating: OrdMap<TenantId, u32>,
+}
+
+/// One subscription.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Webhook {
+    pub spec: Spec,
+    /// The principal whose view of the fleet it has.
+    pub creator: String,
+    pub created: Stamp,
+    /// The revision of its creation, which tells it from an earlier one of the same name.
+    pub revision: Revision,
+    /// How often it was replayed, and after which position the last time.
+    pub replays: u64,
+    pub replay_after: u64,
+    /// As the leader last committed it.
+    pub progress: Progress,
+    /// The last rotation of its secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
+    /// When `creator` took it over, or last changed its URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_over: Option<Stamp>,
+}
+
+/// What a webhook's creator chose.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Spec {
+    pub name: Name,
+    /// The URL's scheme, host and port.
+    pub origin: String,
+    /// Encrypted, because its path may hold a key.
+    pub url: Sealed,
+    pub secret: Sealed,
+    /// Empty: the public CAs and the host's.
+    pub ca_pem: String,
+    /// Empty: all, including those of later releases.
+    pub types: BTreeSet<EventType>,
+    /// The creator's address, groups and kind of sign-in at the time, for policies.
+    pub source: String,
+    pub groups: Vec<String>,
+    pub single_sign_on: bool,
+    /// A certificate chain and its private key, in PEM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_certificate: Option<Sealed>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bearer_token: Option<Sealed>,
+}
+
+/// The commands of this module.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    /// The rules are normalised.
+    ChangeAllowedHosts {
+        add: Vec<String>,
+        remove: Vec<String>,
+    },
+    Create(Box<Spec>),
+    Remove(Name),
+    /// Only writes an audit record: a test event is about to be sent.
+    Test(Name),
+    /// Sends the retained events from this time on again.
+    Replay {
+        name: Name,
+        since: Stamp,
+    },
+    /// From the leader, about once a minute.
+    Report(Report),
+    Update(Box<Update>),
+}
+
+/// How far a webhook's deliveries are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Report {
+    pub name: Name,
+    /// As in [`Webhook`]. A report from before a replay or a removal is ignored.
+    pub revision: Revision,
+    pub replays: u64,
+    pub progress: Progress,
+}
+
+/// What a webhook's URL, secret or credential is bound to.
+pub fn aad(name: &Name, part: &str) -> String {
+    format!("webhook/{name}/{part}")
+}
+
+impl Webhooks {
+    pub fn is_empty(&self) -> bool {
+        self.hooks.is_empty()
+    }
+
+    pub fn get(&self, name: &Name) -> Result<&Webhook, Refusal> {
+        let known = self.hooks.get(name);
+        known.ok_or_else(|| Refusal::WebhookNotFound(name.to_string()))
+    }
+}
+
+impl Webhook {
+    pub fn subscribes_to(&self, event_type: EventType) -> bool {
+        self.spec.types.is_empty() || self.spec.types.contains(&event_type)
+    }
+
+    /// Its creator, unless that access has ended. A webhook must not outlive a stolen credential.
+    pub fn principal<'a>(&self, state: &'a State, now: Stamp) -> Result<&'a Principal, String> {
+        let is_token = state.identities.tokens.contains_key(&self.creator);
+        let has_expired = is_token && token::active(state, &self.creator, now).is_none();
+        let known = state.principals.get(&self.creator);
+        // The name may have been given out again, after a revocation or to a new token.
+        let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
+        let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
+        let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);
+        valid.ok_or_else(|| {
+            let name = &self.spec.name;
+            format!("its creator's access has ended; an admin can run: reeve webhook set {name} --take-over")
+        })
+    }
+}
+
+impl Order {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
+        let changed = |name: &Name| Change::of(format!("{RESOURCE_PREFIX}hook/{name}"));
+        match self {
+            Order::ChangeAllowedHosts { add, remove } => match state.allowed_hosts.change(&add, &remove) {
+                Ok(true) => Ok(Change::of(format!("{RESOURCE_PREFIX}allowed-hosts"))),
+                Ok(false) => Ok(Change::none()),
+                Err((field, why)) => Err(Refusal::field(field, why)),
+            },
+            Order::Create(spec) => {
+                let change = changed(&spec.name);
+                create(state, at, actor, *spec).map(|()| change)
+            }
+            Order::Update(update) => {
+                let change = changed(&update.name);
+                update.apply(state, at, actor).map(|()| change)
+            }
+            Order::Remove(name) => {
+                owned(state, actor, &name)?;
+                state.webhooks.hooks.remove(&name);
+                if state.webhooks.is_empty() {
+                    state.webhooks = Webhooks::default();
+                }
+                Ok(changed(&name))
+            }
+            Order::Test(name) => owned(state, actor, &name).map(|_| changed(&name)),
+            Order::Replay { name, since } => {
+                let mut hook = owned(state, actor, &name)?.clone();
+                hook.replays += 1;
+                hook.replay_after = state.webhooks.log.position_before(since);
+                hook.progress.rewind(hook.replay_after);
+                state.webhooks.hooks.insert(name.clone(), hook);
+                Ok(changed(&name))
+            }
+            Order::Report(report) => match state.webhooks.hooks.get_mut(&report.name) {
+                Some(hook)
+                    if (hook.revision, hook.replays) == (report.revision, report.replays)
+                        && hook.progress != report.progress =>
+                {
+                    hook.progress = report.progress;
+                    Ok(changed(&report.name))
+                }
+                _ => Ok(Change::none()),
+            },
+        }
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::{ChangeAlert, ChangeCluster};
+        match self {
+            Order::ChangeAllowedHosts { add, remove } =>
+                Description::new(RELEASE_0_2, "allowed_host.change", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || {
+                        let added = add.iter().map(|rule| format!("+{rule}"));
+                        let all: Vec<String> = added.chain(remove.iter().map(|rule| format!("-{rule}"))).collect();
+                        all.join(" ")
+                    }),
+            Order::Create(spec) =>
+                Description::new(RELEASE_0_2, "webhook.create", on_fleet(ChangeAlert), Effect::Plain)
+                    .since_if(RELEASE_0_3, spec.types.iter().any(|kind| kind.is_about_approvals()))
+                    .since_if(RELEASE_0_3, spec.client_certificate.is_some() || spec.bearer_token.is_some())
+                    .detail(move || spec.origin.clone()),
+            Order::Update(update) => {
+                let effect = match update.changes_subscription() {
+                    true => Effect::FleetAlso("webhook.create"),
+                    false => Effect::Plain,
+                };
+                Description::new(RELEASE_0_3, "webhook.update", on_fleet(ChangeAlert), effect)
+                    .detail(move || update.summary())
+            }
+            Order::Remove(_) =>
+                Description::new(RELEASE_0_2, "webhook.remove", on_fleet(ChangeAlert), Effect::Plain),
+            Order::Test(_) =>
+                Description::new(RELEASE_0_2, "webhook.test", on_fleet(ChangeAlert), Effect::Plain),
+            Order::Replay { since, .. } =>
+                Description::new(RELEASE_0_2, "webhook.replay", on_fleet(ChangeAlert), Effect::Plain)
+                    .detail(move || format!("since {}", since.rfc3339())),
+            Order::Report(report) =>
+                Description::new(RELEASE_0_2, "webhook.report", Requirement::Pilot, Effect::Plain).detail(move || {
+                    let Progress { delivered, missed, .. } = report.progress;
+                    format!("{delivered} delivered, {missed} missed")
+                }),
+        }
+    }
+}
+
+fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<(), Refusal> {
+    if state.webhooks.hooks.contains_key(&spec.name) {
+        return Err(Refusal::AlreadyExists(format!("webhook {}", spec.name)));
+    }
+    let checked = state.allowed_hosts.check(&spec.origin);
+    checked.map_err(|why| Refusal::field("url", why))?;
+    if state.webhooks.hooks.len() >= WEBHOOKS_MAX {
+        let why = format!("there are {WEBHOOKS_MAX} webhooks, which is the limit; remove one first");
+        return Err(Refusal::field("name", why));
+    }
+    let hook = Webhook {
+        spec,
+        creator: actor.to_owned(),
+        created: at,
+        revision: state.revision.next(),
+        replays: 0,
+        replay_after: 0,
+        progress: Progress { scanned: state.webhooks.log.last(), ..Progress::default() },
+        rotation: None,
+        taken_over: None,
+    };
+    state.webhooks.hooks.insert(hook.spec.name.clone(), hook);
+    Ok(())
+}
+
+fn owned<'a>(state: &'a State, actor: &str, name: &Name) -> Result<&'a Webhook, Refusal> {
+    let hook = state.webhooks.get(name)?;
+    let is_admin = state.principals.get(actor).is_some_and(|known| known.role == Role::Admin);
+    match is_admin || hook.creator == actor {
+        true => Ok(hook),
+        false => Err(Refusal::Forbidden(format!(
+            "webhook {name} belongs to {}; ask its creator or an admin",
+            hook.creator
+        ))),
+    }
+}
+
+/// The detail of the alert of each webhook that has missed events, or has been failing for a while.
+pub fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, String> {
+    let detail = |progress: &Progress| match &progress.failing {
+        _ if progress.missed > 0 => {
+            Some(format!("about {} events left the log before they were delivered", progress.missed))
+        }
+        Some(failing) if now.millis_since(failing.since) >= ALERT_AFTER_MS => {
+            Some(format!("since {}: {}", failing.since.rfc3339(), failing.error))
+        }
+        _ => None,
+    };
+    let hooks = state.webhooks.hooks.iter();
+    hooks.filter_map(|(name, hook)| Some((name, detail(&hook.progress)?))).collect()
+}

@@ -1,0 +1,69 @@
+//! Lists where copies of a tenant's data are, by region.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::backup::{policy, wal_archive};
+use crate::machine::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Each copy with its region, in words. A store that is a copy of another counts as holding all that the other holds of
+/// the tenant, since agents may be copying it at this moment.
+pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
+    let mut copies = BTreeSet::new();
+    let mut add_group = |name: &Name, what: &str| {
+        let Some(group) = state.groups.get(name) else {
+            return;
+        };
+        let regions = state.replication.get(name).map(|replication| &replication.regions);
+        for member in group.servers(state) {
+            let region = regions.and_then(|regions| regions.get(&member.name));
+            copies.insert((region.unwrap_or(&group.region), format!("{what} on {}", member.name)));
+        }
+    };
+    add_group(&tenant.placement.group, "its database");
+    let catalog = state.backups.get(&tenant.id);
+    for kept in catalog.iter().flat_map(|catalog| &catalog.kept) {
+        add_group(&kept.group, &format!("the kept database {}", kept.name));
+    }
+
+    let mut add_store = |name: &Name, what: String| {
+        let second = state.store_copies.iter().filter(|(_, copy)| copy.of == *name);
+        let names = second.map(|(second, _)| second).chain([name]);
+        for store in names.filter_map(|name| state.backup_stores.get(name)) {
+            copies.insert((&store.region, format!("{what} in store {}", store.name)));
+        }
+    };
+    let mut backups: BTreeMap<&Name, usize> = BTreeMap::new();
+    if let Some(catalog) = catalog {
+        let complete = catalog.backups.iter().map(|backup| &backup.at);
+        for backup in complete.chain(&catalog.incomplete) {
+            *backups.entry(&backup.store).or_default() += 1;
+        }
+    }
+    for (store, count) in backups {
+        add_store(store, format!("{count} backup{}", if count == 1 { "" } else { "s" }));
+    }
+    for archive in archives(state, tenant) {
+        add_store(&archive.store, format!("the WAL archive of group {}", archive.group));
+    }
+    copies
+}
+
+/// The archives of its group, and those of its former groups that reach back to when it had a database there.
+fn archives<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
+    let mut found: Vec<_> = wal_archive::of(state, &tenant.placement.group).iter().collect();
+    if let Some(catalog) = state.backups.get(&tenant.id) {
+        // A base backup also holds the database that a move has left behind.
+        let kept_ms = policy::of(state, &tenant.id).keep_replaced_ms;
+        let moved = catalog.departures.iter().map(|left| (&left.group, left.at));
+        let deleted = catalog.former.iter().map(|stay| (&stay.group, stay.left));
+        for (group, left) in moved.chain(deleted) {
+            found.extend(wal_archive::of(state, group).iter().filter(|archive| {
+                let oldest = archive.ranges().first();
+                oldest.is_some_and(|range| range.from <= left.plus_millis(kept_ms))
+            }));
+        }
+    }
+    found.into_iter().map(|archive| &archive.at).collect()
+}

@@ -1,0 +1,374 @@
+//! The receipt of an erasure: what is gone, what remains until when, and what Reeve cannot see.
+//!
+//! It is computed from the present State, so an entry changes to "gone" only when that has been reported.
+
+use std::collections::BTreeSet;
+
+use super::erase::{self, Erasure};
+use crate::backup::wal_archive::{self, Archive};
+use crate::backup::{DAY_MS, deleted, policy, store};
+use crate::ids::Stamp;
+use crate::machine::state::State;
+use crate::tenant::isolation::Rule;
+use crate::tenant::lineage::{Family, Relative};
+use crate::values::Name;
+
+/// A primary takes a full base backup at least this often, and checks daily whether one is due.
+const FULL_EVERY_DAYS: u32 = 7;
+/// The most tenants that one line lists by name.
+const NAMED_MAX: usize = 20;
+
+/// One line of a receipt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub subject: String,
+    pub fate: Fate,
+    pub detail: String,
+}
+
+/// What has become of something that held the tenant's data or key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It was deleted, at this time if that is known.
+    Gone(Option<Stamp>),
+    /// It still exists, and is expected to until this time. `None`: until an operator acts.
+    Remains(Option<Stamp>),
+    NotChecked,
+}
+
+fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> Entry {
+    Entry { subject: subject.into(), fate, detail: detail.into() }
+}
+
+/// The entries of a receipt. `keep_ms` is for how long a scheduled backup of the registry is kept, if any are taken.
+pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
+    let mut entries = databases(state, erasure);
+    entries.extend(stores(state, erasure));
+    entries.extend(wal_archives(state, erasure));
+    entries.extend(copies(state, erasure, family));
+    entries.extend(outside_the_fleet(family));
+    if state.was_restored() {
+        entries.push(entry(
+            "what a restore has forgotten",
+            Fate::NotChecked,
+            "the registry was restored from a backup, and does not know the WAL archives, backups, stores, moves, \
+             exports and keys from after that backup; such an archive holds the tenant's rows and does not expire; \
+             `reeve backup restore-server STORE --root-key FILE` lists the archives that a store really has",
+        ));
+    }
+    entries.push(registry_backups(erasure, keep_ms, now));
+    entries.extend(keys(state, erasure));
+    entries.extend([
+        entry(
+            "audit log",
+            Fate::Remains(None),
+            "its records and operations name the tenant's id, slug and domains for ever; they hold no rows",
+        ),
+        entry(
+            "agents' records",
+            Fate::NotChecked,
+            "a connected agent replaces its record of the tenant after the deletion; it holds names, and no backup key",
+        ),
+        entry(
+            "disks of hosts",
+            Fate::NotChecked,
+            "freed blocks, volume snapshots, PostgreSQL's log and local WAL, diverged WAL, and members that were \
+             removed or are not replaying",
+        ),
+        entry(
+            "other copies",
+            Fate::NotChecked,
+            "extracted backups, dumps made with a login, restored servers, and stores that were removed from the registry",
+        ),
+    ]);
+    entries
+}
+
+const REPEAT: &str = "run `reeve tenant erase` again";
+
+fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let one = |(name, verified): (&Name, &Option<Stamp>)| {
+        let subject = format!("databases on group {name}");
+        let is_usable = state.groups.get(name).is_some_and(|group| !group.fenced);
+        match verified {
+            Some(_) if has_come_back(state, erasure, name) => entry(
+                subject,
+                Fate::Remains(None),
+                format!(
+                    "the isolation check finds its database or roles again, as after a failover; {REPEAT}"
+                ),
+            ),
+            Some(_) => entry(
+                subject,
+                Fate::Gone(*verified),
+                "its primary has no database, kept copy or role of the tenant",
+            ),
+            None if is_usable => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            None => entry(
+                subject,
+                Fate::NotChecked,
+                format!("the group is fenced; destroy its disks, or unfence it and {REPEAT}"),
+            ),
+        }
+    };
+    let mut entries: Vec<Entry> = erasure.groups.iter().map(one).collect();
+    if entries.is_empty() {
+        let why = "the registry no longer knows the tenant's groups, and lists no kept copy of it";
+        entries.push(entry("databases", Fate::NotChecked, why));
+    }
+    for name in erasure.groups.keys().filter(|name| state.is_external(name)) {
+        entries.push(entry(
+            format!("the provider's copies of group {name}"),
+            Fate::NotChecked,
+            "its backups, snapshots, WAL and logs hold the tenant's rows until the provider removes them",
+        ));
+    }
+    entries
+}
+
+/// A failover to a replica that was behind can undo an erasure.
+fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
+    state.findings.values().any(|finding| {
+        let is_open = finding.closed.is_none() && finding.rule == Rule::Unknown;
+        is_open
+            && finding.group == *group
+            && erasure.ids.iter().any(|id| finding.subject.contains(id.as_str()))
+    })
+}
+
+fn unfinished(erasure: &Erasure) -> String {
+    format!("not erased yet; if operation {} has failed, {REPEAT}", erasure.operation)
+}
+
+fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (name, verified) in &erasure.stores {
+        let (subject, store) = (format!("backups and key in store {name}"), state.backup_stores.get(name));
+        entries.push(match (verified, store) {
+            (Some(_), _) => entry(subject, Fate::Gone(*verified), "the store lists no object of the tenant"),
+            (None, Some(_)) => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            (None, None) => entry(subject, Fate::NotChecked, "the store was removed from the registry"),
+        });
+        if store.is_some_and(|store| store.s3.is_some()) {
+            entries.push(entry(
+                format!("versions in store {name}"),
+                Fate::NotChecked,
+                "a bucket with versioning or Object Lock keeps deleted objects until its own rules remove them",
+            ));
+        }
+    }
+    entries
+}
+
+/// The relatives that still have a database or backups, and that this erasure does not cover.
+pub fn remaining<'a>(state: &State, erasure: &Erasure, family: &'a Family) -> Vec<&'a Relative> {
+    let holds_data = |one: &&Relative| {
+        let id = &one.id;
+        let is_unfinished = state.erasures.get(id).is_some_and(|own| !own.is_complete());
+        // The erasure of an undeleted tenant covers the ids that its backups are stored under.
+        let has_backups = || {
+            state.backups.contains_key(id) && erase::successor(state, &BTreeSet::from([id.clone()])).is_none()
+        };
+        !erasure.ids.contains(id) && (state.tenants.contains_key(id) || is_unfinished || has_backups())
+    };
+    family.relatives.iter().filter(holds_data).collect()
+}
+
+fn copies(state: &State, erasure: &Erasure, family: &Family) -> Vec<Entry> {
+    let remaining = remaining(state, erasure, family);
+    let mut entries: Vec<Entry> = remaining.iter().map(|one| remaining_copy(state, one)).collect();
+    let mut forgotten = Vec::new();
+    let others = family.relatives.iter().filter(|one| !one.is_earlier_id && !remaining.contains(one));
+    for one in others {
+        match state.erasures.get(&one.id).filter(|_| !one.hidden) {
+            Some(own) => {
+                let verified = own.groups.values().chain(own.stores.values()).flatten().max();
+                let why = format!("it was erased; `reeve tenant erasure {}` says what remains of it", one.id);
+                entries.push(entry(format!("copy {}", one.name), Fate::Gone(verified.copied()), why));
+            }
+            None => forgotten.push(one.name.as_str()),
+        }
+    }
+    if !forgotten.is_empty() {
+        let why = format!(
+            "the registry lists no database or backup under their ids, but their groups' WAL archives hold their rows \
+             until those expire: {}",
+            listed(&forgotten)
+        );
+        entries.push(entry("deleted copies", Fate::NotChecked, why));
+    }
+    entries
+}
+
+fn remaining_copy(state: &State, one: &Relative) -> Entry {
+    let id = &one.id;
+    let subject = match (one.is_earlier_id, one.masked) {
+        (true, _) => format!("earlier id {id}"),
+        (false, true) => format!("masked copy {}", one.name),
+        (false, false) => format!("copy {}", one.name),
+    };
+    let (what, until) = match state.tenants.get(id) {
+        Some(tenant) => (
+            format!("tenant {id} exists on group {}", tenant.placement.group),
+            state.masks.copies.get(id).and_then(|copy| copy.expires),
+        ),
+        None => (format!("tenant {id} is deleted, and not yet erased"), deleted::undelete_until(state, id)),
+    };
+    let is_held = policy::is_held(state, id);
+    let next = if one.masked {
+        "whether masked data still identifies people depends on its rules"
+    } else if is_held {
+        "it is under a legal hold"
+    } else if one.is_earlier_id {
+        "erase it by that id"
+    } else if one.gone_live {
+        "it has gone live, or descends from a copy that has, so --with-copies leaves it; delete and erase it yourself"
+    } else {
+        "erase it with --with-copies"
+    };
+    let fate = match one.masked {
+        true => Fate::NotChecked,
+        false => Fate::Remains(until.filter(|_| !is_held && !one.hidden)),
+    };
+    match one.hidden {
+        true => entry(subject, fate, "you may not see this tenant; ask an admin"),
+        false => entry(subject, fate, format!("{what}; {next}")),
+    }
+}
+
+/// What has left the fleet, and the tenants that cannot be traced.
+fn outside_the_fleet(family: &Family) -> Vec<Entry> {
+    let prefix = |masked: bool| if masked { "masked " } else { "" };
+    let mut lines = Vec::new();
+    for ((name, masked), exports) in &family.exports {
+        let (count, last, actor) = (exports.count, exports.last.rfc3339(), &exports.last_actor);
+        lines.push((
+            format!("{}exports of {name}", prefix(*masked)),
+            format!("{count}, the last at {last} by {actor}; Reeve cannot see the files"),
+        ));
+    }
+    for (name, sink) in &family.sinks {
+        lines.push((
+            format!("{}stream of {name}", prefix(sink.masked)),
+            format!("to {} in {}; Reeve cannot see what the sink has kept", sink.url, sink.region),
+        ));
+    }
+    let imports = family.possible_imports();
+    if !imports.is_empty() {
+        let why = format!(
+            "these were imported after an export, and may have been made from it: {}",
+            listed(&imports)
+        );
+        lines.push(("imported tenants".to_owned(), why));
+    }
+    if !family.untraced.is_empty() {
+        let names: Vec<&str> = family.untraced.iter().map(String::as_str).collect();
+        let why = format!(
+            "these are newer than the registry's restored backup, and may be copies: {}",
+            listed(&names)
+        );
+        lines.push(("tenants of unknown origin".to_owned(), why));
+    }
+    let incomplete = family.incomplete.clone();
+    lines.extend(incomplete.map(|why| ("further copies, exports and streams".to_owned(), why)));
+    lines.into_iter().map(|(subject, why)| entry(subject, Fate::NotChecked, why)).collect()
+}
+
+fn listed(names: &[&str]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// A WAL archive holds all tenants of its group, under one passphrase.
+fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
+    for group in erasure.groups.keys().chain(named) {
+        let verified = erasure.groups.get(group).copied().flatten();
+        // Add a day: a base backup that began before the erasure may have finished after it.
+        let cutoff = verified.unwrap_or(erasure.requested).plus_millis(DAY_MS);
+        let reaches_back = |a: &&Archive| a.ranges().first().is_none_or(|range| range.from <= cutoff);
+        let archives = wal_archive::of(state, group).iter();
+        let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
+        if holding.is_empty() && !state.is_external(group) {
+            let why = "the registry lists no archive of the group that reaches back to the tenant";
+            let fate = match state.was_restored() {
+                true => Fate::NotChecked,
+                false => Fate::Gone(None),
+            };
+            entries.push(entry(format!("WAL archive of group {group}"), fate, why));
+        }
+        for archive in holding {
+            let (folder, store) = (archive.at.folder(), &archive.at.store);
+            let copy = store::copy::copy_of(state, store);
+            let copy = copy.map_or_else(String::new, |copy| format!(" and its copy {}", copy.name));
+            let until = expiry(state, archive, cutoff);
+            let when = match until {
+                Some(_) => "the date assumes that base backups keep succeeding",
+                None => "its group is fenced, so no agent expires it",
+            };
+            entries.push(entry(
+                format!("WAL archive {folder}"),
+                Fate::Remains(until),
+                format!("in store {store}{copy}, shared with the group's other tenants; {when}"),
+            ));
+        }
+    }
+    entries
+}
+
+/// pgBackRest drops a full backup once a later one is as old as the window.
+fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
+    let group = state.groups.get(&archive.at.group).filter(|group| !group.fenced)?;
+    let (since, days) = match wal_archive::is_written(state, group, &archive.at) {
+        true => (cutoff, archive.keep_days.min(FULL_EVERY_DAYS) + 1 + archive.keep_days),
+        false => (archive.reported, archive.keep_days),
+    };
+    Some(since.plus_millis(u64::from(days) * DAY_MS))
+}
+
+/// The entry for the registry's own backups. They do not hold the tenant's backup key, which is only in stores.
+fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entry {
+    let (fate, why) = match keep_ms.map(|keep_ms| erasure.requested.plus_millis(keep_ms)) {
+        Some(until) if now < until => {
+            (Fate::Remains(Some(until)), "the date assumes that new ones keep succeeding")
+        }
+        Some(_) => (Fate::NotChecked, "the scheduled ones should have expired"),
+        None => (Fate::NotChecked, "this node schedules none"),
+    };
+    let what = "those from before the erasure hold its names, and its encrypted passwords and audit key";
+    entry("registry backups", fate, format!("{what}; {why}"))
+}
+
+/// The entries for saved copies of the tenant's keys, which the cluster's keys of that time can still decrypt.
+fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
+    let in_use = erase::root_keys(state);
+    let left: Vec<&str> = erasure.root_keys.intersection(&in_use).map(String::as_str).collect();
+    let copies = "in copies of a store, the Raft log, snapshots, the archive and registry backups";
+    let (fate, why) = if !left.is_empty() {
+        let next = "rotate and retire, then replace the provider's key and the recovery key";
+        (Fate::Remains(None), format!("key {} decrypts them or saved WAL; {next}", left.join(", ")))
+    } else if !erasure.providers.is_disjoint(&erase::providers(state)) {
+        let why = "the provider's key still opens earlier key rings; replace it with `reeve key provider`";
+        (Fate::Remains(None), why.to_owned())
+    } else if !erasure.providers.is_disjoint(&erase::recovery_keys(state)) {
+        let why = "the recovery key still opens earlier key rings; replace it with \
+                   `reeve key recovery --replace --drop-old-keys`";
+        (Fate::Remains(None), why.to_owned())
+    } else {
+        // The registry never sees the file, only the public half of its newest key.
+        let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
+                   older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
+        (Fate::NotChecked, why.to_owned())
+    };
+    [
+        entry("saved copies of its keys", fate, format!("{copies}; {why}")),
+        entry(
+            "former keys",
+            Fate::NotChecked,
+            "earlier key files, keys in Vault or KMS, and recovery keys decrypt those copies until you destroy them",
+        ),
+    ]
+}

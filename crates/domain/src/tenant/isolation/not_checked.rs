@@ -1,0 +1,83 @@
+//! The rules that cannot be checked on an external server, which are never reported as passed.
+
+use std::fmt;
+
+use super::Rule;
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// The capability of a server whose `pg_stat_ssl` describes its clients. A proxy that ends TLS hides that.
+pub const SEES_TLS: &str = "sees_tls";
+
+/// What the check of a rule needs beyond the catalogs that every account can read.
+enum Need {
+    /// The server's files and settings, which only the agent of an own group manages.
+    Host,
+    Capability(&'static str),
+}
+
+/// Each rule that has a need, and what to report if the need is not met.
+const NEEDS: [(Rule, Need, &str); 4] = [
+    (
+        Rule::Clear,
+        Need::Capability(SEES_TLS),
+        "TLS ends at a proxy, so PostgreSQL cannot show which sessions use it",
+    ),
+    (Rule::Hba, Need::Host, "pg_hba.conf is the provider's"),
+    (
+        Rule::Password,
+        Need::Capability("read_verifiers"),
+        "the account cannot read passwords (read_verifiers); login probes find a wrong one",
+    ),
+    (Rule::Setting, Need::Host, "the server's settings are the provider's"),
+];
+
+/// A rule that is not checked, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotChecked {
+    pub rule: Rule,
+    pub reason: &'static str,
+}
+
+impl fmt::Display for NotChecked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.rule, self.reason)
+    }
+}
+
+/// The rules that are not checked on an external server. `has` tests for a capability by its name.
+pub fn not_checked_with(has: impl Fn(&str) -> bool) -> Vec<NotChecked> {
+    let unmet = NEEDS.iter().filter(|(_, need, _)| match need {
+        Need::Host => true,
+        Need::Capability(name) => !has(name),
+    });
+    unmet.map(|&(rule, _, reason)| NotChecked { rule, reason }).collect()
+}
+
+/// The rules that are not checked in a group. An own group has none.
+pub fn not_checked(state: &State, group: &Name) -> Vec<NotChecked> {
+    if !state.is_external(group) {
+        return Vec::new();
+    }
+    let group = state.groups.get(group);
+    let server = group.and_then(|group| state.external_server(group));
+    not_checked_with(|name| server.is_some_and(|server| server.capabilities.iter().any(|has| has == name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_is_checked_only_with_its_capability() {
+        for (capabilities, expected) in [
+            (&[][..], &["F7", "F8", "F11", "F12"][..]),
+            (&[SEES_TLS][..], &["F8", "F11", "F12"][..]),
+            (&[SEES_TLS, "read_verifiers"][..], &["F8", "F12"][..]),
+        ] {
+            let rules = not_checked_with(|name| capabilities.contains(&name));
+            let codes: Vec<&str> = rules.iter().map(|one| one.rule.code()).collect();
+            assert_eq!(codes, expected);
+        }
+    }
+}

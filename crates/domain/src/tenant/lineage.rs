@@ -1,0 +1,294 @@
+//! Which tenants were copied from which, and where a tenant's rows were exported or streamed to.
+//!
+//! The first audit record of a tenant says how it was made. Those records are never removed, and every release wrote
+//! them, so a copy is found also after the copy that it was made from is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::audit::RecordFields;
+use crate::audit::store::tenants;
+use crate::cluster::version;
+use crate::ids::{Stamp, TenantId};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// Takes the place of the name of a tenant that the caller may not see.
+const HIDDEN: &str = "(hidden)";
+
+/// How the tenants of a fleet were made.
+#[derive(Clone, Debug, Default)]
+pub struct Lineage {
+    /// By the tenant that they were made from.
+    children: BTreeMap<TenantId, BTreeMap<TenantId, Link>>,
+    /// The id that each undeleted tenant had before.
+    earlier: BTreeMap<TenantId, TenantId>,
+    created: BTreeMap<TenantId, Stamp>,
+    imported: BTreeMap<TenantId, Stamp>,
+    /// They came back from agents' records in a restore of the registry, which do not say how they were made.
+    untraced: BTreeSet<TenantId>,
+    /// Why some first records were not read.
+    pub incomplete: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+struct Link {
+    /// `None`: it was undeleted, under the slug of its parent.
+    slug: Option<String>,
+    masked: bool,
+}
+
+/// Everything that got one tenant's rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Family {
+    /// The tenant's slug, or its id if that is forgotten.
+    pub name: String,
+    /// When it was created under its first id, if that is known.
+    pub created: Option<Stamp>,
+    /// Its earlier ids, and all its copies. Each comes after the one that it was made from.
+    pub relatives: Vec<Relative>,
+    /// By the name of the tenant that was exported, and whether the rows were masked.
+    pub exports: BTreeMap<(String, bool), Exports>,
+    /// The sinks of present and removed streams, each with the name of the tenant whose rows it got.
+    pub sinks: BTreeSet<(String, Destination)>,
+    /// The existing tenants that were imported, and when. Reeve does not know where a dump came from.
+    pub imported: Vec<(String, Stamp)>,
+    /// The existing tenants of which it is not known how they were made.
+    pub untraced: Vec<String>,
+    /// Why copies, exports or streams may be missing.
+    pub incomplete: Option<String>,
+}
+
+/// A tenant that has or had another one's rows. It may have been deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Relative {
+    pub id: TenantId,
+    pub name: String,
+    /// It is the same tenant, before an undelete.
+    pub is_earlier_id: bool,
+    /// It, or a copy that it descends from, was masked.
+    pub masked: bool,
+    /// It, or a copy that it descends from, serves as a tenant of its own, and may have rows that no other has.
+    pub gone_live: bool,
+    /// The caller may not see it.
+    pub hidden: bool,
+}
+
+/// One tenant's exports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exports {
+    pub count: u32,
+    pub first: Stamp,
+    pub last: Stamp,
+    pub last_actor: String,
+}
+
+/// Where a change stream sends or sent rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Destination {
+    pub url: String,
+    pub region: Name,
+    pub masked: bool,
+}
+
+impl Lineage {
+    /// The existing copies that State lists. [`Lineage::add`] completes it.
+    pub fn of(state: &State) -> Lineage {
+        let mut lineage = Lineage::default();
+        for (id, copy) in &state.masks.copies {
+            lineage.link(&copy.original, id, tenants::slug(state, id), copy.masked);
+        }
+        lineage
+    }
+
+    /// Adds a tenant by the first record of its chain.
+    pub fn add(&mut self, id: &TenantId, first: &RecordFields) {
+        self.created.insert(id.clone(), first.stamp);
+        if let Some(original) = original_of(first) {
+            let masked = first.action == "tenant.clone_masked" && masks_something(first);
+            self.link(&original, id, first.reason.split(' ').next(), masked);
+        } else if let Some(tenants::Origin::Undeleted(former)) = tenants::origin(first) {
+            self.link(&former, id, None, false);
+            self.earlier.insert(id.clone(), former);
+        } else if first.action == "tenant.import" {
+            self.imported.insert(id.clone(), first.stamp);
+        } else if first.action == "tenant.restore" {
+            self.untraced.insert(id.clone());
+        }
+    }
+
+    fn link(&mut self, parent: &TenantId, child: &TenantId, slug: Option<&str>, masked: bool) {
+        let slug = slug.map(str::to_owned);
+        let children = self.children.entry(parent.clone()).or_default();
+        children.insert(child.clone(), Link { slug, masked });
+    }
+
+    /// A tenant's family. [`Family::add`] adds what the records in its members' chains say.
+    pub fn family(&self, state: &State, tenant: &TenantId, sees: &dyn Fn(&TenantId) -> bool) -> Family {
+        let name_of = |id: &TenantId, otherwise: &str| match sees(id) {
+            true => tenants::slug(state, id).unwrap_or(otherwise).to_owned(),
+            false => HIDDEN.to_owned(),
+        };
+        let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+        let own_ids = std::iter::successors(Some(tenant), |id| self.earlier.get(*id));
+        for id in own_ids.take_while(|id| seen.insert(*id)) {
+            all.push(Relative {
+                id: id.clone(),
+                name: name_of(tenant, tenant.as_str()),
+                is_earlier_id: true,
+                masked: false,
+                gone_live: false,
+                hidden: false,
+            });
+        }
+        let created = all.last().and_then(|first| self.created.get(&first.id)).copied();
+        let mut next = 0;
+        while let Some(parent) = all.get(next).cloned() {
+            next += 1;
+            let children = self.children.get(&parent.id).into_iter().flatten();
+            for (id, link) in children.filter(|(id, _)| seen.insert(*id)) {
+                all.push(Relative {
+                    id: id.clone(),
+                    name: name_of(id, link.slug.as_ref().unwrap_or(&parent.name)),
+                    is_earlier_id: false,
+                    masked: parent.masked || link.masked,
+                    // Release 0.1 marked no copy, so any of its copies may be in use.
+                    gone_live: parent.gone_live || !state.cdc.copies.contains(id),
+                    hidden: !sees(id),
+                });
+            }
+        }
+        let exists = |id: &TenantId| !seen.contains(id) && state.tenants.contains_key(id);
+        let imported = self.imported.iter().filter(|(id, _)| exists(id));
+        let untraced = self.untraced.iter().filter(|id| exists(id));
+        let mut family = Family {
+            created,
+            name: name_of(tenant, tenant.as_str()),
+            imported: imported.map(|(id, at)| (name_of(id, ""), *at)).collect(),
+            untraced: untraced.map(|id| name_of(id, "")).collect(),
+            incomplete: self.incomplete.clone(),
+            ..Family::default()
+        };
+        for member in &all {
+            let former = state.former_sinks.get(&member.id).into_iter().flatten().cloned();
+            for sink in former.chain(present_sinks(state, &member.id)) {
+                family.add_sink(member, sink);
+            }
+        }
+        family.relatives = all.split_off(1);
+        family
+    }
+}
+
+impl Family {
+    /// Adds a record if it is of an export or a stream. It is from the chain of the tenant or of a relative.
+    pub fn add(&mut self, record: &RecordFields) {
+        let is_masked = match record.action.as_str() {
+            _ if record.outcome != "done" => return,
+            "tenant.export" => false,
+            "tenant.export_masked" => masks_something(record),
+            "cdc.create" => !record.reason.contains(", not masked"),
+            _ => return,
+        };
+        let relative = self.relatives.iter().find(|one| one.id.as_str() == record.shard);
+        let masked = is_masked || relative.is_some_and(|one| one.masked);
+        let is_hidden = relative.is_some_and(|one| one.hidden);
+        let name = relative.map_or(&self.name, |one| &one.name).clone();
+        if record.action == "cdc.create" {
+            if let Some(sink) = destination(&record.reason, masked) {
+                self.insert_sink(name, sink.shown(is_hidden));
+            }
+            return;
+        }
+        let exports = self.exports.entry((name, masked)).or_insert(Exports {
+            count: 0,
+            first: record.stamp,
+            last: record.stamp,
+            last_actor: String::new(),
+        });
+        exports.count += 1;
+        exports.first = exports.first.min(record.stamp);
+        if record.stamp >= exports.last {
+            exports.last = record.stamp;
+            exports.last_actor = if is_hidden { HIDDEN } else { &record.actor }.to_owned();
+        }
+    }
+
+    fn add_sink(&mut self, of: &Relative, mut sink: Destination) {
+        sink.masked |= of.masked;
+        self.insert_sink(of.name.clone(), sink.shown(of.hidden));
+    }
+
+    /// A sink that ever got unmasked rows is listed only as such.
+    fn insert_sink(&mut self, name: String, sink: Destination) {
+        let with = |masked| (name.clone(), Destination { masked, ..sink.clone() });
+        self.sinks.insert(with(sink.masked));
+        if self.sinks.contains(&with(false)) {
+            self.sinks.remove(&with(true));
+        }
+    }
+
+    /// The tenants that were imported after an unmasked export, and so may have been made from it.
+    pub fn possible_imports(&self) -> Vec<&str> {
+        let unmasked = self.exports.iter().filter(|((_, masked), _)| !masked);
+        let first = unmasked.map(|(_, exports)| exports.first).min();
+        let later = self.imported.iter().filter(|(_, at)| first.is_some_and(|first| *at >= first));
+        later.map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+impl Destination {
+    fn shown(mut self, is_hidden: bool) -> Destination {
+        if is_hidden {
+            self.url = HIDDEN.to_owned();
+        }
+        self
+    }
+}
+
+/// The tenant that was cloned, if this is the first record of a clone.
+pub fn original_of(record: &RecordFields) -> Option<TenantId> {
+    let is_clone = matches!(record.action.as_str(), "tenant.clone" | "tenant.clone_masked");
+    let (_, rest) = record.reason.split_once(" of ").filter(|_| is_clone)?;
+    rest.split([' ', ',', ';']).find_map(|word| TenantId::parse(word).ok())
+}
+
+/// Rules may keep every column of every table.
+fn masks_something(record: &RecordFields) -> bool {
+    let mut parts = record.reason.split("; ");
+    !parts.any(|part| part.starts_with("0 columns masked") && part.ends_with(" 0 tables empty"))
+}
+
+/// Reads "to URL in REGION, …".
+fn destination(reason: &str, masked: bool) -> Option<Destination> {
+    let (url, rest) = reason.strip_prefix("to ")?.split_once(" in ")?;
+    Some(Destination { url: url.to_owned(), region: Name::parse(rest.split(',').next()?).ok()?, masked })
+}
+
+fn present_sinks<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = Destination> + 'a {
+    let streams = state.cdc.streams.values().filter(move |stream| stream.tenant == *tenant);
+    streams.filter_map(|stream| destination_of(state, stream))
+}
+
+fn destination_of(state: &State, stream: &crate::stream::cdc::Stream) -> Option<Destination> {
+    let spec = &state.cdc.definitions.get(&stream.definition)?.spec;
+    Some(Destination {
+        url: spec.sink.url.clone(),
+        region: spec.sink.region.clone(),
+        masked: spec.mask.is_some(),
+    })
+}
+
+/// Called before streams are removed or edited. A channel's stream leaves no record in the chains of its tenants.
+pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::stream::cdc::Stream) -> bool) {
+    if state.cluster.version < version::RELEASE_0_3 {
+        return;
+    }
+    for stream in state.cdc.streams.clone().values().filter(|stream| is_removed(stream)) {
+        if let Some(sink) = destination_of(state, stream) {
+            state.former_sinks.entry(stream.tenant.clone()).or_default().insert(sink);
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Maintenance runs: a vacuum, an analyze, a reindex or an integrity check over many tenants.
+//!
+//! ```text
+//! waiting ──(its group has a free slot)──► running ──► done, failed or cancelled
+//!    ▲◄──(another operation needed the database)──┘            │
+//!    └◄──────────────(a retry, unless it is done)──────────────┘
+//! ```
+//! Each tenant gets one background operation, except in a check, which the members' integrity checks carry out.
+
+pub mod check;
+mod command;
+pub mod plan;
+pub mod task;
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+pub use self::command::{Begin, EndCheck, Manage, Order, Start};
+use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::schema::migration::migrate::LockLimits;
+
+/// Tenants of one run.
+pub const TENANTS_MAX: usize = 20_000;
+/// Tenants at once on one group. One of the server's slots for shared operations is left to backups.
+pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
+/// What confirms a job that blocks the application.
+pub const CONFIRMATION: &str = "full";
+/// What the resources of its audit records begin with. The run's id follows.
+pub(crate) const RESOURCE_PREFIX: &str = "maintenance/";
+const OPEN_MAX: usize = 64;
+/// Ended runs that stay in State.
+const ENDED_MAX: usize = 50;
+const DETAIL_BYTES_MAX: usize = 800;
+
+/// What a run does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Vacuum,
+    Analyze,
+    Reindex,
+    Check,
+}
+
+/// What to do in each database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Job {
+    pub kind: Kind,
+    pub freeze: bool,
+    /// `VACUUM FULL`, or `REINDEX` without `CONCURRENTLY`.
+    pub full: bool,
+    /// A vacuum also analyzes.
+    pub analyze: bool,
+    /// As the user typed them. Empty: all.
+    pub tables: Vec<String>,
+    pub cost_delay_ms: u32,
+    pub locks: LockLimits,
+}
+
+/// One run. Each of its tenants is in exactly one of `waiting`, `running` and `results`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Run {
+    pub id: MaintenanceId,
+    pub job: Job,
+    pub per_group: u32,
+    pub waiting: OrdSet<TenantId>,
+    /// With the operation, which a check does not have.
+    pub running: OrdMap<TenantId, Option<OperationId>>,
+    pub results: OrdMap<TenantId, TenantResult>,
+    /// How many of its tenants have been deleted since it started.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub deleted: u32,
+    /// What an operation that gave way has left in a tenant's database. It becomes part of the tenant's result, unless
+    /// a later operation has dealt with it.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub warnings: OrdMap<TenantId, String>,
+    /// It was cancelled, and has not been retried since.
+    pub is_cancelled: bool,
+    pub actor: String,
+    pub started: Stamp,
+    pub ended: Option<Stamp>,
+}
+
+/// How a tenant's maintenance ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantResult {
+    pub outcome: Outcome,
+    pub operation: Option<OperationId>,
+    /// Empty unless it failed.
+    pub code: String,
+    pub detail: String,
+}
+
+/// Whether it succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done,
+    Failed,
+    Cancelled,
+}
+
+impl Kind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Kind::Vacuum => "vacuum",
+            Kind::Analyze => "analyze",
+            Kind::Reindex => "reindex",
+            Kind::Check => "check",
+        }
+    }
+}
+
+impl Job {
+    /// Whether an interruption can leave invalid indexes.
+    pub fn is_concurrent_reindex(&self) -> bool {
+        self.kind == Kind::Reindex && !self.full
+    }
+
+    /// The job in the CLI's words, such as `vacuum --freeze`.
+    pub fn summary(&self) -> String {
+        let flags = [(self.freeze, "--freeze"), (self.full, "--full"), (self.analyze, "--analyze")];
+        let mut words = vec![self.kind.as_str()];
+        words.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag));
+        words.extend(self.tables.iter().flat_map(|table| ["--table", table.as_str()]));
+        clip(&words.join(" "))
+    }
+}
+
+impl TenantResult {
+    pub fn new(outcome: Outcome, code: &str, detail: &str) -> TenantResult {
+        TenantResult { outcome, operation: None, code: code.to_owned(), detail: clip(detail) }
+    }
+
+    fn cancelled() -> TenantResult {
+        TenantResult::new(Outcome::Cancelled, "", "")
+    }
+}
+
+impl Run {
+    /// All of its tenants.
+    pub fn tenants(&self) -> impl Iterator<Item = &TenantId> {
+        let begun = self.running.keys().chain(self.results.keys());
+        self.waiting.iter().chain(begun)
+    }
+
+    pub fn has(&self, tenant: &TenantId) -> bool {
+        self.waiting.contains(tenant)
+            || self.running.contains_key(tenant)
+            || self.results.contains_key(tenant)
+    }
+
+    /// Its tenant, if it has exactly one.
+    pub fn only_tenant(&self) -> Option<&TenantId> {
+        let mut tenants = self.tenants();
+        tenants.next().filter(|_| tenants.next().is_none())
+    }
+
+    pub fn count(&self, outcome: Outcome) -> usize {
+        self.results.values().filter(|one| one.outcome == outcome).count()
+    }
+
+    /// `None` while it runs.
+    pub fn outcome(&self) -> Option<Outcome> {
+        self.ended?;
+        let mut unfinished = [Outcome::Cancelled, Outcome::Failed].into_iter();
+        let found = unfinished.find(|outcome| self.count(*outcome) > 0);
+        Some(found.unwrap_or(Outcome::Done))
+    }
+
+    fn record(&mut self, tenant: &TenantId, mut result: TenantResult) {
+        if let Some(warning) = self.warnings.remove(tenant) {
+            result.detail = clip(format!("{warning}; {}", result.detail).trim_end_matches("; "));
+        }
+        self.waiting.remove(tenant);
+        self.running.remove(tenant);
+        self.results.insert(tenant.clone(), result);
+    }
+
+    /// Cancels the tenants that have no operation.
+    fn stop(&mut self) {
+        self.is_cancelled = true;
+        let checks = self.running.iter().filter(|(_, operation)| operation.is_none());
+        let tenants = self.waiting.iter().chain(checks.map(|(tenant, _)| tenant));
+        for tenant in tenants.cloned().collect::<Vec<_>>() {
+            self.record(&tenant, TenantResult::cancelled());
+        }
+    }
+}
+
+pub fn get<'a>(state: &'a State, id: &MaintenanceId) -> Result<&'a Run, Refusal> {
+    let run = state.maintenance.get(id).map(Arc::as_ref);
+    run.ok_or_else(|| Refusal::MaintenanceNotFound(id.to_string()))
+}
+
+/// The runs that have not ended.
+pub fn open(state: &State) -> impl Iterator<Item = &Run> {
+    let runs = state.maintenance.values().map(Arc::as_ref);
+    runs.filter(|run| run.ended.is_none())
+}
+
+/// Changes a run, and ends it if nothing is left to do.
+fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&mut Run)) {
+    let Some(run) = state.maintenance.get_mut(id).map(Arc::make_mut) else {
+        return;
+    };
+    change(run);
+    let is_over = run.waiting.is_empty() && run.running.is_empty();
+    run.ended = is_over.then(|| run.ended.unwrap_or(at));
+    let ended = state.maintenance.values();
+    let mut ended: Vec<_> = ended.filter_map(|run| Some((run.ended?, run.id.clone()))).collect();
+    ended.sort();
+    for (_, oldest) in ended.iter().rev().skip(ENDED_MAX) {
+        state.maintenance.remove(oldest);
+    }
+}
+
+/// Keeps only the count of a deleted tenant, because its results name its tables.
+pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
+    let runs = state.maintenance.values().filter(|run| run.has(tenant));
+    for id in runs.map(|run| run.id.clone()).collect::<Vec<_>>() {
+        edit(state, at, &id, |run| {
+            run.waiting.remove(tenant);
+            run.running.remove(tenant);
+            run.results.remove(tenant);
+            run.warnings.remove(tenant);
+            run.deleted += 1;
+        });
+    }
+}
+
+/// Cancels the runs of a restored registry. They may have finished, or been cancelled, after its backup was taken.
+pub(crate) fn cancel_restored(state: &mut State, at: Stamp) {
+    for id in open(state).map(|run| run.id.clone()).collect::<Vec<_>>() {
+        edit(state, at, &id, Run::stop);
+    }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+fn clip(text: &str) -> String {
+    text[..text.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned()
+}

@@ -1,0 +1,115 @@
+//! The operation that maintains one tenant of a run.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Job, Outcome, Run, TenantResult, clip, command, edit};
+use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
+use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
+use crate::machine::operation::{
+    CANCELLED, Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status, WARNING,
+};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+
+/// Invalid indexes that a database may have before a reindex.
+pub const INVALID_INDEXES_MAX: usize = 10_000;
+
+/// The task of the operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Maintain {
+    pub run: MaintenanceId,
+    pub job: Job,
+    /// The OIDs of the indexes that were invalid before a concurrent reindex began. They are kept here so that any
+    /// agent can tell which leftovers are this operation's.
+    pub invalid_before: Option<Vec<u32>>,
+    /// The step has only listed those indexes so far.
+    pub has_only_listed: bool,
+}
+
+impl Maintain {
+    /// It runs in the background, so that a migration, a move or a restore does not wait for it.
+    pub(super) fn start(
+        state: &mut State,
+        at: Stamp,
+        run: &Run,
+        tenant: &TenantId,
+        id: OperationId,
+    ) -> Result<Change, Refusal> {
+        let new = NewTask {
+            id,
+            kind: Kind::Maintain,
+            tenant: tenant.clone(),
+            task: Task::Maintain(Maintain {
+                run: run.id.clone(),
+                job: run.job.clone(),
+                invalid_before: None,
+                has_only_listed: false,
+            }),
+            steps: vec![(Goal::Maintain, Executor::Primary)],
+            turn: SchedulingOptions { queue: true, priority: Priority::Background },
+        };
+        task::start(state, at, &run.actor, new)
+    }
+}
+
+impl Workflow for Maintain {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        command::check_in_use(state, tenant)
+    }
+
+    fn step_done(
+        &mut self,
+        _state: &mut State,
+        _at: Stamp,
+        _operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        self.has_only_listed = false;
+        if let Some(StepResult::InvalidIndexes(oids)) = result {
+            self.invalid_before.get_or_insert(oids);
+            self.has_only_listed = true;
+        }
+        Ok(())
+    }
+
+    fn repeats_step(&self) -> bool {
+        self.has_only_listed
+    }
+
+    /// A tenant whose operation gave way to another one waits again.
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        let tenant = &operation.tenant;
+        edit(state, at, &self.run, |run| {
+            if run.running.remove(tenant).is_none() {
+                return;
+            }
+            let proof = operation.steps.iter().flat_map(|step| &step.proof);
+            let mut proof: Vec<&str> = proof.map(String::as_str).collect();
+            if self.invalid_before.is_some() {
+                // This operation has dropped the earlier leftovers, or names them itself.
+                run.warnings.remove(tenant);
+            }
+            if operation.status != Status::Done {
+                proof.retain(|line| line.starts_with(WARNING));
+                if !proof.is_empty() {
+                    run.warnings.insert(tenant.clone(), clip(&proof.join("; ")));
+                }
+            }
+            let mut result = match (operation.status, operation.reason.as_str()) {
+                (Status::Done, _) => TenantResult::new(Outcome::Done, "", &proof.join("; ")),
+                (_, PREEMPTED) if !run.is_cancelled => {
+                    run.waiting.insert(tenant.clone());
+                    return;
+                }
+                (_, PREEMPTED | CANCELLED) => TenantResult::cancelled(),
+                (_, code) => {
+                    let detail = operation.detail.trim_start_matches("maintain: ");
+                    TenantResult::new(Outcome::Failed, code, detail)
+                }
+            };
+            result.operation = Some(operation.id.clone());
+            run.record(tenant, result);
+        });
+    }
+}

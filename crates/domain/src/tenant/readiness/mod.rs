@@ -1,0 +1,220 @@
+//! Tenant readiness: whether the agent's login probe of a tenant's database succeeds.
+
+pub mod check_schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, Stamp, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::tenant::Status;
+use crate::values::Name;
+
+/// Why a service would not come in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// Nobody answers at the door, or not in time.
+    Unreachable,
+    /// The door is shut: by rule, by right, by password.
+    TurnedAway,
+    /// As many are in as may be.
+    Full,
+    /// The database has another schema version than the registry says.
+    Schema,
+    /// The instance has obeyed a later epoch than the registry's: it was led elsewhere, or the registry has forgotten.
+    Epoch,
+}
+
+impl Cause {
+    /// The cause as messages name it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Cause::TurnedAway => "login refused",
+            other => other.audit_label(),
+        }
+    }
+
+    /// The cause as audit records name it. Records are hashed into State, so these words must not change.
+    fn audit_label(self) -> &'static str {
+        match self {
+            Cause::Unreachable => "unreachable",
+            Cause::TurnedAway => "turned away",
+            Cause::Full => "full",
+            Cause::Schema => "another schema version",
+            Cause::Epoch => "a later epoch",
+        }
+    }
+}
+
+/// A tenant whose services would not come in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Unready {
+    pub since: Stamp,
+    pub cause: Cause,
+    pub detail: String,
+}
+
+/// What a try came to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProbeOutcome {
+    /// In over TLS, as itself; the schema version that it found there, if it may know.
+    In {
+        schema_version: Option<u32>,
+    },
+    Not(Cause, String),
+}
+
+/// A transition of one tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadinessChange {
+    pub tenant: TenantId,
+    /// Unset: it is ready.
+    pub cause: Option<Cause>,
+    pub detail: String,
+}
+
+/// An agent's word on who became ready, and who is not any more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReportReadiness {
+    pub agent: Name,
+    /// Of its group, when it was said.
+    pub epoch: Epoch,
+    pub turned: Vec<ReadinessChange>,
+}
+
+/// Tenants that one report may name; the others come with the next one.
+pub const TURNED_MAX: usize = 500;
+/// The longest detail kept.
+pub const DETAIL_BYTES_MAX: usize = 200;
+/// The longest line that the audit log has of one report: as many tenants as one may name have room.
+const SUMMARY_BYTES_MAX: usize = 10_000;
+
+impl ReportReadiness {
+    /// What it says, in a line for the audit log: who became what. It names all of them, for as long as there is room.
+    pub fn summary(&self) -> String {
+        let mut by_label: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
+        for turned in &self.turned {
+            let label = turned.cause.map_or("ready", Cause::audit_label);
+            by_label.entry(label).or_default().push(&turned.tenant);
+        }
+        let mut summary = String::new();
+        let mut left = self.turned.len();
+        for (label, tenants) in by_label {
+            let mut mark = format!("{}{label}: ", if summary.is_empty() { "" } else { "; " });
+            for tenant in tenants {
+                let name = format!("{mark}{tenant}");
+                if summary.len() + name.len() > SUMMARY_BYTES_MAX {
+                    return format!("{summary}; {left} more");
+                }
+                summary.push_str(&name);
+                mark = ", ".to_owned();
+                left -= 1;
+            }
+        }
+        summary
+    }
+}
+
+/// What of an agent's tries State does not know yet; none when it knows all. Only transitions are written down.
+///
+/// `held`: the latest epoch that the agent has obeyed. An earlier one than its group's is usual: it hears the next one
+/// with its next order.
+pub fn delta(
+    state: &State,
+    agent: &Name,
+    held: Epoch,
+    tried: Vec<(TenantId, ProbeOutcome)>,
+) -> Option<ReportReadiness> {
+    let group = state.group_of_agent(agent).filter(|group| state.is_primary(group, agent))?;
+    let turned = tried.into_iter().filter_map(|(id, tried)| {
+        let tenant = state.tenants.get(&id)?;
+        let is_here = tenant.placement.group == group.name;
+        // While something is done to it nobody needs to come in.
+        if !is_here || tenant.status != Status::Active {
+            return None;
+        }
+        // Its move has closed the source on purpose.
+        if crate::relocation::online::switch::is_held(state, &id) {
+            return None;
+        }
+        let (cause, detail) = match tried {
+            ProbeOutcome::In { .. } if held > group.epoch => {
+                let why = format!("epoch {held} is on the instance, {} in the registry", group.epoch);
+                (Some(Cause::Epoch), why)
+            }
+            ProbeOutcome::In { schema_version } => {
+                // A migration commits before the registry learns of it.
+                let is_migrating =
+                    state.holder(&id).is_some_and(|o| o.kind == crate::machine::operation::Kind::Migrate);
+                match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {
+                    None => (None, String::new()),
+                    Some(found) => {
+                        let label = |version| {
+                            crate::schema::migration::version_names::label(
+                                state,
+                                &tenant.schema.channel,
+                                version,
+                            )
+                        };
+                        let (found, applied) = (label(found), label(tenant.schema.applied));
+                        let why = format!("version {found} is in the database, {applied} in the registry");
+                        (Some(Cause::Schema), why)
+                    }
+                }
+            }
+            ProbeOutcome::Not(cause, detail) => (Some(cause), detail),
+        };
+        let known = tenant.unready.as_ref().map(|unready| unready.cause);
+        let turned = ReadinessChange { tenant: id, cause, detail: clip(&detail) };
+        (known != cause).then_some(turned)
+    });
+    let turned: Vec<ReadinessChange> = turned.take(TURNED_MAX).collect();
+    (!turned.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, turned })
+}
+
+/// Writes transitions down. What is said again, or of a tenant that is not there, changes nothing.
+pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Change, Refusal> {
+    if order.turned.len() > TURNED_MAX {
+        let why = format!("has {}; at most {TURNED_MAX} are allowed", order.turned.len());
+        return Err(Refusal::field("turned", why));
+    }
+    let Some(group) = state.group_of_agent(&order.agent) else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+    };
+    if group.epoch != order.epoch {
+        return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
+    }
+    group.check_primary(state, &order.agent)?;
+    let group = group.name.clone();
+    let placed: BTreeSet<TenantId> = state.placed.get(&group).into_iter().flatten().cloned().collect();
+    let mut change = Change::none();
+    for turned in order.turned {
+        let Some(tenant) = state.tenants.get(&turned.tenant).filter(|t| placed.contains(&t.id)) else {
+            continue;
+        };
+        if tenant.unready.as_ref().map(|unready| unready.cause) == turned.cause {
+            continue;
+        }
+        let since = tenant.unready.as_ref().map_or(at, |unready| unready.since);
+        state.edit_tenant(&turned.tenant, at, |tenant| {
+            tenant.unready =
+                turned.cause.map(|cause| Box::new(Unready { since, cause, detail: clip(&turned.detail) }));
+            Ok(())
+        })?;
+        change = Change::group(&group);
+    }
+    Ok(change)
+}
+
+fn clip(text: &str) -> String {
+    let mut end = text.len().min(DETAIL_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}

@@ -1,0 +1,277 @@
+//! Resolves a claim to a tenant's database and endpoints.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::group::external::ProviderCa;
+use crate::group::{Endpoint, Group, Member, MemberStatus, opening};
+use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::State;
+use crate::relocation::online::switch;
+use crate::tenant::readiness::Unready;
+use crate::tenant::{AccessMode, Setting, Status, Tenant};
+use crate::values::{Claim, Name, Slug};
+
+/// Everything a service needs to connect, without a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Resolution {
+    pub tenant: TenantId,
+    pub slug: Slug,
+    pub status: Status,
+    pub region: Name,
+    pub group: Name,
+    pub epoch: Epoch,
+    pub number: PlacementNumber,
+    pub role: String,
+    pub credential_version: u64,
+    /// Where to write, by network. Empty: nowhere now.
+    pub write: Arc<[Endpoint]>,
+    pub schema_version: u32,
+    pub claims: Arc<[Claim]>,
+    pub modified: Revision,
+    /// Who goes there would not come in, as its agent has tried. Left out while they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unready: Option<Box<Unready>>,
+    /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
+    #[serde(skip)]
+    pub settings: BTreeMap<String, Setting>,
+    /// Set in a group with standbys, in an external group, during a switch, and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
+    #[serde(skip)]
+    pub replicas: Option<Box<Replicas>>,
+    /// Not stored either.
+    #[serde(skip)]
+    pub attributes: Attributes,
+    /// Not stored either.
+    #[serde(skip)]
+    pub trust: Trust,
+}
+
+/// Whose CA signs the certificate of a tenant's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    #[default]
+    Cluster,
+    /// `None` until the group's agent has reported it.
+    Provider(Option<Arc<ProviderCa>>),
+}
+
+impl Trust {
+    /// For the tenants of a group.
+    pub fn of(state: &State, group: &Name) -> Trust {
+        match state.external_groups.get(group) {
+            Some(external) => Trust::Provider(external.ca.clone()),
+            None => Trust::Cluster,
+        }
+    }
+
+    /// The roots that a client must trust.
+    pub fn pem<'a>(&'a self, state: &'a State) -> &'a str {
+        match self {
+            Trust::Cluster => &state.cluster.root_ca_pem,
+            Trust::Provider(ca) => ca.as_ref().map_or("", |ca| &ca.pem),
+        }
+    }
+
+    pub fn provider_ca(&self) -> Option<&ProviderCa> {
+        match self {
+            Trust::Cluster => None,
+            Trust::Provider(ca) => ca.as_deref(),
+        }
+    }
+}
+
+/// What a job selects its tenants by.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    pub channel: Option<Name>,
+    pub labels: BTreeMap<String, String>,
+    /// It was restored from another tenant, and has not gone live.
+    pub is_copy: bool,
+}
+
+/// The endpoints of a group with standbys, in all networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replicas {
+    /// Of the standbys that may serve reads.
+    pub read: Vec<Endpoint>,
+    /// Of every member.
+    pub members: Vec<Endpoint>,
+    pub has_primary: bool,
+    /// Only the tenant's online move keeps clients from the primary.
+    pub is_switching: bool,
+}
+
+impl Resolution {
+    /// Whether a service may connect now.
+    pub fn serves(&self) -> bool {
+        self.status == Status::Active && !self.write.is_empty()
+    }
+
+    /// Whether it will serve again as soon as its group has a primary that admits it.
+    pub fn is_changing_primary(&self) -> bool {
+        self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
+    }
+
+    /// Whether it waits for the switch of an online move. It then also counts as changing its primary.
+    pub fn is_switching(&self) -> bool {
+        self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| r.is_switching)
+    }
+
+    /// The place to write as one network sees it.
+    pub fn endpoint(&self, network: &str) -> Option<&Endpoint> {
+        self.write.iter().find(|e| e.is_in(network))
+    }
+}
+
+/// Looks a claim up.
+pub fn by_claim(state: &State, claim: &Claim) -> Result<Resolution, Refusal> {
+    let id = state.claims.get(claim).ok_or_else(|| Refusal::TenantNotFound(claim.to_string()))?;
+    let tenant = state.tenant(id)?;
+    Ok(of(state, tenant))
+}
+
+/// A tenant's resolution. A fenced group, and one whose group is not known, names no host.
+pub fn of(state: &State, tenant: &Tenant) -> Resolution {
+    let group = state.groups.get(&tenant.placement.group);
+    let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
+    let mut write = open.map(|group| write_endpoints(state, group, &tenant.id)).unwrap_or_default();
+    let mut replicas = open.and_then(|group| replicas(state, group, &tenant.id));
+    if tenant.operation.is_some() && !write.is_empty() && switch::is_held(state, &tenant.id) {
+        write = Arc::default();
+        let replicas = replicas.get_or_insert_default();
+        (replicas.has_primary, replicas.is_switching) = (false, true);
+    }
+    Resolution {
+        tenant: tenant.id.clone(),
+        slug: tenant.slug.clone(),
+        status: tenant.status,
+        region: group.map_or_else(|| tenant.placement.group.clone(), |g| g.region.clone()),
+        group: tenant.placement.group.clone(),
+        epoch: group.map(|g| server_epoch(state, g)).unwrap_or_default(),
+        number: tenant.placement.number,
+        role: tenant.role(),
+        credential_version: tenant.credential.version,
+        write,
+        schema_version: tenant.schema.applied,
+        claims: tenant.claims.clone(),
+        modified: group.map_or(tenant.modified, |g| g.modified.max(tenant.modified)),
+        unready: tenant.unready.clone(),
+        settings: tenant.settings.clone(),
+        replicas,
+        attributes: Attributes {
+            channel: Some(tenant.schema.channel.clone()),
+            labels: tenant.labels.clone(),
+            is_copy: state.cdc.copies.contains(&tenant.id),
+        },
+        trust: Trust::of(state, &tenant.placement.group),
+    }
+}
+
+/// The group's epoch, without those that only handed an external server to another agent.
+fn server_epoch(state: &State, group: &Group) -> Epoch {
+    let external = state.external_groups.get(&group.name);
+    let skipped = external.map_or(0, |external| external.agent_epochs);
+    Epoch(group.epoch.0.saturating_sub(skipped))
+}
+
+fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Replicas>> {
+    let is_awaited = opening::is_awaited(state, group, tenant);
+    if group.fenced || lacks_ca(state, group) {
+        return None;
+    }
+    if let Some(server) = state.external_server(group) {
+        return Some(Box::new(Replicas {
+            read: server.readers.clone(),
+            members: Vec::new(),
+            has_primary: !is_awaited,
+            is_switching: false,
+        }));
+    }
+    if group.members.len() == 1 && !is_awaited {
+        return None;
+    }
+    let replication = state.replication_of(group);
+    let endpoints = |member: &Member| member.facts.endpoints.to_vec();
+    let is_readable = |m: &&Member| m.status == MemberStatus::Ready && replication.readable.contains(&m.name);
+    Some(Box::new(Replicas {
+        read: group.standbys().filter(is_readable).flat_map(endpoints).collect(),
+        members: group.members.iter().flat_map(endpoints).collect(),
+        has_primary: replication.has_primary() && !is_awaited,
+        is_switching: false,
+    }))
+}
+
+/// A client could not verify an external server whose CA is not known.
+fn lacks_ca(state: &State, group: &Group) -> bool {
+    let external = state.external_groups.get(&group.name);
+    external.is_some_and(|external| external.ca.is_none())
+}
+
+fn write_endpoints(state: &State, group: &Group, tenant: &TenantId) -> Arc<[Endpoint]> {
+    let is_closed = group.fenced || !state.has_primary(&group.name) || lacks_ca(state, group);
+    if is_closed || opening::is_awaited(state, group, tenant) {
+        return Arc::default();
+    }
+    group
+        .primary_member()
+        .filter(|member| member.status != MemberStatus::Joining)
+        .map(|member| member.facts.endpoints.clone())
+        .unwrap_or_default()
+}
+
+/// The reasoning behind an answer, one line per rule.
+pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
+    let Some(id) = state.claims.get(claim) else {
+        return vec![format!("{claim}: no tenant holds it")];
+    };
+    let Some(tenant) = state.tenants.get(id) else {
+        return vec![format!("{claim}: held by {id}, which is deleted")];
+    };
+    let mut lines = vec![
+        format!("{claim}: held by tenant {} ({id})", tenant.slug),
+        format!("tenant is {}", tenant.status.as_str()),
+    ];
+    let unready = tenant.unready.iter();
+    lines.extend(unready.map(|unready| format!("NOT READY: {}: {}", unready.cause.as_str(), unready.detail)));
+    let clashes = tenant.dispute.iter().flat_map(|dispute| &dispute.clashes);
+    lines.extend(clashes.map(|clash| format!("FENCED: {clash}")));
+    let Some(group) = state.groups.get(&tenant.placement.group) else {
+        return lines;
+    };
+    lines.push(format!(
+        "placement {} in group {} of region {}, epoch {}{}",
+        tenant.placement.number,
+        group.name,
+        group.region,
+        group.epoch,
+        if group.fenced { ", FENCED" } else { "" }
+    ));
+    if !state.has_primary(&group.name) {
+        lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
+    } else if lacks_ca(state, group) {
+        lines.push(format!("NO CA: agent {} has yet to report the provider's CA", group.primary));
+    } else if opening::is_awaited(state, group, id) {
+        lines.push(format!("NOT ADMITTED: agent {} has yet to confirm the tenant's logins", group.primary));
+    }
+    let is_held = switch::is_held(state, id);
+    if is_held {
+        lines.push("SWITCHING: clients hold new transactions until its move has switched".to_owned());
+    }
+    let is_closed = tenant.dispute.is_some() || is_held;
+    for endpoint in write_endpoints(state, group, id).iter().filter(|_| !is_closed) {
+        lines.push(format!(
+            "write {}:{}/{} as {} over network {}, verify-full, credential v{}",
+            endpoint.host,
+            endpoint.port,
+            tenant.id,
+            tenant.role(),
+            endpoint.network,
+            tenant.credential.version
+        ));
+    }
+    lines
+}

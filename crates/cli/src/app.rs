@@ -7,14 +7,10 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures::future::{LocalBoxFuture, ready};
 
+use crate::commands;
 use crate::failure::{Exit, Failure};
 use crate::output::format;
 use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
-use crate::{
-    alert, audit, backup, bench, cluster, completion, config_export, connect, context, debug, demo, dev,
-    doctor, explain, group, host, isolation, key, op, principal, region, resolve, rollout, schema, secret,
-    tenant, top, version,
-};
 
 const AFTER_HELP: &str = "Examples:
   reeve dev                                     run a fleet on this machine
@@ -41,101 +37,101 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
-    Status(crate::status::Status),
+    Status(commands::status::Status),
     /// Create, list, change and delete tenants
-    Tenant(tenant::Tenant),
+    Tenant(commands::tenant::Tenant),
     /// Push and list the migrations that new tenants get
-    Schema(schema::Schema),
-    Rollout(rollout::Rollout),
+    Schema(commands::schema::Schema),
+    Rollout(commands::rollout::Rollout),
     /// Back up tenants, and manage stores, schedules and retention
-    Backup(backup::Backup),
-    Restore(backup::restore::Restore),
+    Backup(commands::backup::Backup),
+    Restore(commands::restore::Restore),
     /// Draft and check the rules that mask a copy or an export
-    Mask(crate::mask::Mask),
+    Mask(commands::mask::Mask),
     /// Stream tenants' row changes to other systems (change data capture)
-    Cdc(crate::cdc::Cdc),
-    Top(top::Top),
-    Rebalance(backup::rebalance::Rebalance),
-    Resolve(resolve::Resolve),
-    Psql(connect::Psql),
-    Url(connect::Url),
-    Query(connect::query::Query),
+    Cdc(commands::cdc::Cdc),
+    Top(commands::top::Top),
+    Rebalance(commands::rebalance::Rebalance),
+    Resolve(commands::resolve::Resolve),
+    Psql(commands::psql::Psql),
+    Url(commands::url::Url),
+    Query(commands::query::Query),
     /// List and revoke personal and read-only database logins
-    DbLogin(connect::db_login::DbLogin),
-    ServiceFile(config_export::ServiceFile),
-    PgbouncerIni(config_export::PgbouncerIni),
-    Pool(config_export::pool::Pool),
+    DbLogin(commands::db_login::DbLogin),
+    ServiceFile(commands::connection_file::ServiceFile),
+    PgbouncerIni(commands::connection_file::PgbouncerIni),
+    Pool(commands::pool::Pool),
     /// Follow, cancel and retry operations (long-running changes)
-    Op(op::Op),
+    Op(commands::op::Op),
     /// Manage groups: a PostgreSQL primary and its standbys
-    Group(group::Group),
+    Group(commands::group::Group),
     /// List and create the regions where data may be stored
-    Region(region::Region),
+    Region(commands::region::Region),
     /// Check that tenants are isolated from each other
-    Isolation(isolation::Isolation),
+    Isolation(commands::isolation::Isolation),
     /// Check databases for damage
-    Integrity(crate::integrity::Integrity),
-    Maintain(crate::maintain::Maintain),
+    Integrity(commands::integrity::Integrity),
+    Maintain(commands::maintain::Maintain),
     /// Show, attest and require encryption at rest
-    Encryption(crate::encryption::Encryption),
+    Encryption(commands::encryption::Encryption),
     /// Gather evidence for auditors from the live fleet
-    Compliance(crate::compliance::Compliance),
+    Compliance(commands::compliance::Compliance),
     /// Show, renew and replace the certificate authority
-    Ca(crate::ca::Ca),
+    Ca(commands::ca::Ca),
     /// List and acknowledge alerts
-    Alert(alert::AlertArgs),
+    Alert(commands::alert::AlertArgs),
     /// Send lifecycle events to other systems
-    Webhook(crate::webhook::WebhookArgs),
+    Webhook(commands::webhook::WebhookArgs),
     /// Choose the hosts that webhooks and change streams may send to
-    AllowedHost(crate::allowed_host::AllowedHostArgs),
+    AllowedHost(commands::allowed_host::AllowedHostArgs),
     /// Rotate tenants' database passwords and show their age
-    Secret(secret::Secret),
+    Secret(commands::secret::Secret),
     /// Rotate the keys that encrypt secrets and backups, and keep them in Vault or KMS
-    Key(key::Key),
+    Key(commands::key::Key),
     /// List and revoke the identities of people, services and agents
-    Principal(principal::Principal),
+    Principal(commands::principal::Principal),
     /// Restrict what roles allow, with policies in Cedar
-    Policy(crate::policy::PolicyArgs),
+    Policy(commands::policy::PolicyArgs),
     /// List, approve and reject requests that need a second person
-    Approval(crate::approval::ApprovalArgs),
+    Approval(commands::approval::ApprovalArgs),
     #[command(name = "whoami")]
-    WhoAmI(principal::WhoAmI),
-    Login(crate::identity::login::Login),
-    Logout(crate::identity::sessions::Logout),
-    Console(crate::identity::console::Console),
+    WhoAmI(commands::principal::WhoAmI),
+    Login(commands::login::Login),
+    Logout(commands::session::Logout),
+    Console(commands::console::Console),
     /// List and end people's sessions
-    Session(crate::identity::sessions::SessionArgs),
+    Session(commands::session::SessionArgs),
     /// Create, list and revoke API tokens
-    Token(crate::identity::token::TokenArgs),
+    Token(commands::token::TokenArgs),
     /// Create, list and revoke the join tokens that an application's replicas share
-    EnrollmentToken(crate::identity::enrollment_token::EnrollmentTokenArgs),
+    EnrollmentToken(commands::enrollment_token::EnrollmentTokenArgs),
     /// Set up, check and back up the registry cluster, and issue join tokens
-    Cluster(cluster::Cluster),
+    Cluster(commands::cluster::Cluster),
     /// Set up registry nodes and database hosts
-    Host(host::Host),
+    Host(commands::host::Host),
     /// Read, export and verify the audit log
-    Audit(audit::Audit),
+    Audit(commands::audit::Audit),
     /// Collect diagnostics for support
     #[command(subcommand)]
-    Debug(debug::Verb),
+    Debug(commands::debug::Verb),
     /// Measure throughput and latency
-    Bench(bench::Bench),
+    Bench(commands::bench::Bench),
     /// Choose which cluster and identity commands use
-    Context(context::ContextArgs),
+    Context(commands::context::ContextArgs),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
         after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev\n  reeve dev --external\n  reeve dev --postgres postgres://reeve@localhost:5432 --schema db/migrations"
     )]
-    Dev(dev::Args),
+    Dev(commands::dev::Args),
     /// Run a demo: eight hospitals, with injected failures
     #[command(
         after_help = "Examples:\n  reeve demo\n  reeve demo --schema db/migrations\n  reeve demo --patients 100"
     )]
-    Demo(demo::Args),
-    Doctor(doctor::Doctor),
-    Explain(explain::Explain),
-    Completion(completion::Completion),
-    Man(completion::Manual),
+    Demo(commands::demo::Args),
+    Doctor(commands::doctor::Doctor),
+    Explain(commands::explain::Explain),
+    Completion(commands::completion::Completion),
+    Man(commands::completion::Manual),
     /// Print the version
     #[command(after_help = "Examples:\n  reeve version\n  reeve version -o json")]
     Version,
@@ -234,7 +230,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match result {
         Ok(()) => Exit::Ok.into(),
         Err(failure) => {
-            let mut failure = crate::session::quorum::explain(failure, &session).await;
+            let mut failure = commands::cluster::quorum::explain(failure, &session).await;
             crate::args::flags::name_in(&mut failure, &command(), &matches);
             if let (Exit::Unavailable, Some(id)) = (failure.exit, session.tried()) {
                 failure.fix = format!(
@@ -280,61 +276,61 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
 /// Each future is boxed, so that the optimizer does not merge all commands into one function.
 fn dispatch(noun: TopCommand, session: &Session) -> LocalBoxFuture<'_, Result<(), Failure>> {
     match noun {
-        TopCommand::Status(args) => Box::pin(crate::status::run(args, session)),
-        TopCommand::Tenant(tenant) => Box::pin(tenant::run(tenant, session)),
-        TopCommand::Schema(schema) => Box::pin(schema::run(schema, session)),
-        TopCommand::Rollout(rollout) => Box::pin(rollout::run(rollout, session)),
-        TopCommand::Backup(args) => Box::pin(backup::run(args, session)),
-        TopCommand::Restore(args) => Box::pin(backup::restore::run(args, session)),
-        TopCommand::Mask(args) => Box::pin(crate::mask::run(args, session)),
-        TopCommand::Compliance(args) => Box::pin(crate::compliance::run(args, session)),
-        TopCommand::Integrity(args) => Box::pin(crate::integrity::run(args, session)),
-        TopCommand::Maintain(args) => Box::pin(crate::maintain::run(args, session)),
-        TopCommand::Encryption(args) => Box::pin(crate::encryption::run(args, session)),
-        TopCommand::Ca(args) => Box::pin(crate::ca::run(args, session)),
-        TopCommand::Cdc(args) => Box::pin(crate::cdc::run(args, session)),
-        TopCommand::Top(args) => Box::pin(top::run(args, session)),
-        TopCommand::Rebalance(args) => Box::pin(backup::rebalance::run(args, session)),
-        TopCommand::Resolve(resolve) => Box::pin(resolve::run(resolve, session)),
-        TopCommand::Psql(args) => Box::pin(connect::psql(args, session)),
-        TopCommand::Url(args) => Box::pin(connect::url(args, session)),
-        TopCommand::Query(args) => Box::pin(connect::query::run(args, session)),
-        TopCommand::DbLogin(args) => Box::pin(connect::db_login::run(args, session)),
-        TopCommand::ServiceFile(file) => Box::pin(config_export::service_file(file, session)),
-        TopCommand::PgbouncerIni(file) => Box::pin(config_export::pgbouncer_ini(file, session)),
-        TopCommand::Pool(args) => Box::pin(config_export::pool::run(args, session)),
-        TopCommand::Op(op) => Box::pin(op::run(op, session)),
-        TopCommand::Group(group) => Box::pin(group::run(group, session)),
-        TopCommand::Region(region) => Box::pin(region::run(region, session)),
-        TopCommand::Principal(principal) => Box::pin(principal::run(principal, session)),
-        TopCommand::Policy(args) => Box::pin(crate::policy::run(args, session)),
-        TopCommand::Approval(args) => Box::pin(crate::approval::run(args, session)),
-        TopCommand::WhoAmI(_) => Box::pin(principal::whoami(session)),
-        TopCommand::Login(args) => Box::pin(crate::identity::login::run(args, session)),
-        TopCommand::Logout(args) => Box::pin(crate::identity::sessions::logout(args, session)),
-        TopCommand::Console(args) => Box::pin(crate::identity::console::run(args, session)),
-        TopCommand::Session(args) => Box::pin(crate::identity::sessions::run(args, session)),
-        TopCommand::Token(args) => Box::pin(crate::identity::token::run(args, session)),
-        TopCommand::EnrollmentToken(args) => Box::pin(crate::identity::enrollment_token::run(args, session)),
-        TopCommand::Isolation(isolation) => Box::pin(isolation::run(isolation, session)),
-        TopCommand::Alert(alert) => Box::pin(alert::run(alert, session)),
-        TopCommand::Webhook(args) => Box::pin(crate::webhook::run(args, session)),
-        TopCommand::AllowedHost(args) => Box::pin(crate::allowed_host::run(args, session)),
-        TopCommand::Key(args) => Box::pin(key::run(args, session)),
-        TopCommand::Secret(secret) => Box::pin(secret::run(secret, session)),
-        TopCommand::Cluster(cluster) => Box::pin(cluster::run(cluster, session)),
-        TopCommand::Host(host) => Box::pin(host::run(host, session)),
-        TopCommand::Audit(audit) => Box::pin(audit::run(audit, session)),
-        TopCommand::Debug(verb) => Box::pin(debug::run(verb, session)),
-        TopCommand::Bench(bench) => Box::pin(bench::run(bench, session)),
-        TopCommand::Context(context) => Box::pin(context::run(context, session)),
-        TopCommand::Dev(args) => Box::pin(dev::run(args)),
-        TopCommand::Demo(args) => Box::pin(demo::run(args)),
-        TopCommand::Doctor(args) => Box::pin(doctor::run(args, session)),
-        TopCommand::Explain(args) => Box::pin(ready(explain::run(&args, session))),
-        TopCommand::Completion(args) => Box::pin(ready(completion::completion(&args, session))),
-        TopCommand::Man(args) => Box::pin(ready(completion::man(&args, session))),
-        TopCommand::Version => Box::pin(ready(version::run(session))),
+        TopCommand::Status(args) => Box::pin(commands::status::run(args, session)),
+        TopCommand::Tenant(tenant) => Box::pin(commands::tenant::run(tenant, session)),
+        TopCommand::Schema(schema) => Box::pin(commands::schema::run(schema, session)),
+        TopCommand::Rollout(rollout) => Box::pin(commands::rollout::run(rollout, session)),
+        TopCommand::Backup(args) => Box::pin(commands::backup::run(args, session)),
+        TopCommand::Restore(args) => Box::pin(commands::restore::run(args, session)),
+        TopCommand::Mask(args) => Box::pin(commands::mask::run(args, session)),
+        TopCommand::Compliance(args) => Box::pin(commands::compliance::run(args, session)),
+        TopCommand::Integrity(args) => Box::pin(commands::integrity::run(args, session)),
+        TopCommand::Maintain(args) => Box::pin(commands::maintain::run(args, session)),
+        TopCommand::Encryption(args) => Box::pin(commands::encryption::run(args, session)),
+        TopCommand::Ca(args) => Box::pin(commands::ca::run(args, session)),
+        TopCommand::Cdc(args) => Box::pin(commands::cdc::run(args, session)),
+        TopCommand::Top(args) => Box::pin(commands::top::run(args, session)),
+        TopCommand::Rebalance(args) => Box::pin(commands::rebalance::run(args, session)),
+        TopCommand::Resolve(resolve) => Box::pin(commands::resolve::run(resolve, session)),
+        TopCommand::Psql(args) => Box::pin(commands::psql::run(args, session)),
+        TopCommand::Url(args) => Box::pin(commands::url::run(args, session)),
+        TopCommand::Query(args) => Box::pin(commands::query::run(args, session)),
+        TopCommand::DbLogin(args) => Box::pin(commands::db_login::run(args, session)),
+        TopCommand::ServiceFile(file) => Box::pin(commands::connection_file::service_file(file, session)),
+        TopCommand::PgbouncerIni(file) => Box::pin(commands::connection_file::pgbouncer_ini(file, session)),
+        TopCommand::Pool(args) => Box::pin(commands::pool::run(args, session)),
+        TopCommand::Op(op) => Box::pin(commands::op::run(op, session)),
+        TopCommand::Group(group) => Box::pin(commands::group::run(group, session)),
+        TopCommand::Region(region) => Box::pin(commands::region::run(region, session)),
+        TopCommand::Principal(principal) => Box::pin(commands::principal::run(principal, session)),
+        TopCommand::Policy(args) => Box::pin(commands::policy::run(args, session)),
+        TopCommand::Approval(args) => Box::pin(commands::approval::run(args, session)),
+        TopCommand::WhoAmI(_) => Box::pin(commands::principal::whoami(session)),
+        TopCommand::Login(args) => Box::pin(commands::login::run(args, session)),
+        TopCommand::Logout(args) => Box::pin(commands::session::logout(args, session)),
+        TopCommand::Console(args) => Box::pin(commands::console::run(args, session)),
+        TopCommand::Session(args) => Box::pin(commands::session::run(args, session)),
+        TopCommand::Token(args) => Box::pin(commands::token::run(args, session)),
+        TopCommand::EnrollmentToken(args) => Box::pin(commands::enrollment_token::run(args, session)),
+        TopCommand::Isolation(isolation) => Box::pin(commands::isolation::run(isolation, session)),
+        TopCommand::Alert(alert) => Box::pin(commands::alert::run(alert, session)),
+        TopCommand::Webhook(args) => Box::pin(commands::webhook::run(args, session)),
+        TopCommand::AllowedHost(args) => Box::pin(commands::allowed_host::run(args, session)),
+        TopCommand::Key(args) => Box::pin(commands::key::run(args, session)),
+        TopCommand::Secret(secret) => Box::pin(commands::secret::run(secret, session)),
+        TopCommand::Cluster(cluster) => Box::pin(commands::cluster::run(cluster, session)),
+        TopCommand::Host(host) => Box::pin(commands::host::run(host, session)),
+        TopCommand::Audit(audit) => Box::pin(commands::audit::run(audit, session)),
+        TopCommand::Debug(verb) => Box::pin(commands::debug::run(verb, session)),
+        TopCommand::Bench(bench) => Box::pin(commands::bench::run(bench, session)),
+        TopCommand::Context(context) => Box::pin(commands::context::run(context, session)),
+        TopCommand::Dev(args) => Box::pin(commands::dev::run(args)),
+        TopCommand::Demo(args) => Box::pin(commands::demo::run(args)),
+        TopCommand::Doctor(args) => Box::pin(commands::doctor::run(args, session)),
+        TopCommand::Explain(args) => Box::pin(ready(commands::explain::run(&args, session))),
+        TopCommand::Completion(args) => Box::pin(ready(commands::completion::completion(&args, session))),
+        TopCommand::Man(args) => Box::pin(ready(commands::completion::man(&args, session))),
+        TopCommand::Version => Box::pin(ready(commands::version::run(session))),
     }
 }
 
@@ -776,7 +772,7 @@ mod tests {
             assert_eq!(parse(words).unwrap().link.nodes, ["a:1", "b:2"], "{words}");
         }
         let cli = parse("reeve dev --nodes 5").unwrap();
-        assert!(matches!(cli.noun, TopCommand::Dev(dev::Args { nodes: 5, .. })));
+        assert!(matches!(cli.noun, TopCommand::Dev(commands::dev::Args { nodes: 5, .. })));
         assert!(cli.link.nodes.is_empty());
     }
 

@@ -8,8 +8,6 @@ use reeve_client::v1::ErrorReason;
 use reeve_proto::error::{info, next_step, reason_name};
 use tonic::{Code, Status};
 
-use crate::audit::export::ExportError;
-
 /// How the program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -183,21 +181,17 @@ impl From<reeve_client::Error> for Failure {
     }
 }
 
-impl From<ExportError> for Failure {
-    fn from(error: ExportError) -> Failure {
-        match error {
-            ExportError::Call(error) => Failure::from(error).doing("the export was not written"),
-            other => Failure::error("the export was not written", other.to_string()),
-        }
-    }
-}
-
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Failure {
         let mut chain = error.chain().map(ToString::to_string);
         let what = chain.next().unwrap_or_default();
         Failure::error(what, chain.collect::<Vec<_>>().join(": "))
     }
+}
+
+/// Turns a refusal into a failure that first says what did not happen.
+pub(crate) fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
+    move |status| Failure::from(status).doing(what)
 }
 
 /// What the registry says without what it says to do: `fix` says that.

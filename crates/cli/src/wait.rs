@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
 use crate::output::meter::Meter;
+use crate::output::moving::{Plan, progress_line, short_time};
+use crate::output::operation::{FinishedOperation, Operation};
 use crate::output::page::folded;
-use crate::output::views::moving::{Plan, progress_line, short_time};
-use crate::output::views::operation::{FinishedOperation, Operation};
 use crate::output::{Show, plain, step_label, took};
 use crate::session::{Colour, Session};
 

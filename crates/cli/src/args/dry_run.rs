@@ -5,7 +5,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::output::views::operation::Operation;
+use crate::output::operation::Operation;
 use crate::output::{Page, Show};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
@@ -66,6 +66,17 @@ impl DryRunArgs {
     }
 }
 
+/// Waits for an operation as the flags say, or shows what a dry run would start.
+pub async fn finish(
+    session: &Session,
+    would: String,
+    operation: Option<v1::Operation>,
+    trial: DryRunArgs,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
+    trial.answer(session, would, operation, wait, ExpectedOutcome::Done).await
+}
+
 /// Shows what would be, where the sentence says all that people need.
 pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<(), Failure> {
     show(session, would, Page::default(), result)
@@ -83,9 +94,9 @@ pub fn unborn(operation: v1::Operation) -> Operation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::region::views::Region;
     use crate::output::ToJson;
     use crate::output::env::env;
-    use crate::output::views::region::Region;
 
     #[test]
     fn every_form_says_that_nothing_was_changed() {

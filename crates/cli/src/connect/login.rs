@@ -18,7 +18,7 @@ use crate::files;
 use crate::session::{GlobalArgs, NodesArgs, Session};
 
 /// Everything that a driver needs to connect.
-pub(super) struct Login {
+pub(crate) struct Login {
     /// Host and port of the primary, then of its standbys.
     pub servers: Vec<(String, u32)>,
     pub database: String,
@@ -32,7 +32,7 @@ pub fn sql_context(context: &str) -> String {
     format!("{context}-sql")
 }
 
-pub(super) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
+pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
     let sql = sql_session(session);
     let login = fetch_as(session, sql.as_ref(), target).await?;
     // psql replaces this process, so both identities are renewed now. The person's own may have expired.
@@ -104,7 +104,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
 }
 
 /// The target as calls about one tenant take it. Only a domain has to be resolved for that.
-pub(super) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
+pub(crate) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
     match TenantId::parse(&target.tenant).is_ok() || reeve_domain::values::Slug::parse(&target.tenant).is_ok()
     {
         true => Ok(target.tenant.clone()),
@@ -171,7 +171,7 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
 }
 
 /// Keeps the certificate beside the context file, named by its content, so that a printed URL stays valid.
-pub(super) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
     let path = context_file::path()?.with_file_name("server-ca").join(name);
     let store = || {

@@ -20,7 +20,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Args)]
 #[group(skip)]
 #[command(group(ArgGroup::new("access").args(["read_only", "read_write"]).requires("reason")))]
-pub(super) struct PersonalArgs {
+pub(crate) struct PersonalArgs {
     /// Use a login of your own that can only read; an operator or auditor asks an admin with this
     #[arg(long)]
     read_only: bool,
@@ -36,14 +36,14 @@ pub(super) struct PersonalArgs {
 }
 
 /// A personal login that works.
-pub(super) struct Personal {
+pub(crate) struct Personal {
     pub record: v1::DatabaseLogin,
     pub login: Login,
 }
 
 impl PersonalArgs {
     /// `None` if the flags ask for the application's login.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         self,
         session: &Session,
         target: &super::Target,
@@ -69,7 +69,7 @@ impl PersonalArgs {
     }
 }
 
-pub(super) async fn read_only(
+pub(crate) async fn read_only(
     session: &Session,
     request: v1::CreateReadOnlyLoginRequest,
 ) -> Result<Personal, Failure> {
@@ -121,7 +121,7 @@ impl Personal {
     }
 
     /// Ends the login before it expires. It may have ended already.
-    pub(super) async fn release(&self, session: &Session) {
+    pub(crate) async fn release(&self, session: &Session) {
         let id = &self.record.id;
         match release(session, id).await {
             Err(failure) if failure.reason != Some(v1::ErrorReason::BadField) => {
@@ -133,7 +133,7 @@ impl Personal {
 }
 
 /// Ends one of the caller's own logins.
-pub(super) async fn release(session: &Session, id: &str) -> Result<(), Failure> {
+pub(crate) async fn release(session: &Session, id: &str) -> Result<(), Failure> {
     let request = session.ask(v1::ReleaseLoginRequest { login: id.to_owned() });
     session.api()?.logins().release_login(request).await?;
     Ok(())

@@ -6,10 +6,9 @@ pub(crate) mod format;
 mod humanize;
 pub(crate) mod junit;
 pub(crate) mod meter;
+pub mod moving;
+pub mod operation;
 pub mod page;
-#[cfg(test)]
-mod tests;
-pub mod views;
 
 use reeve_client::v1;
 use serde::Serialize;

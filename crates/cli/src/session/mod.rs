@@ -1,8 +1,7 @@
 //! State of one run of the program: global options, the registry connection and the output streams.
 
 mod people;
-pub(crate) mod quorum;
-pub(crate) mod renewal;
+mod renewal;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;

@@ -1,0 +1,168 @@
+//! `reeve alert`: lists, shows, acknowledges and tests alerts.
+
+mod views;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+
+use self::views::{Alert, Alerts};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::{Exit, Failure};
+use crate::output::Freshness;
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub struct AlertArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Ls(LsArgs),
+    Get(GetArgs),
+    Ack(AckArgs),
+    Test(TestArgs),
+}
+
+/// List open alerts, most severe first
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind has a runbook that says what to do: docs/runbooks/KIND.md, or /runbooks/KIND in the console."
+)]
+struct LsArgs {
+    /// Include recently resolved alerts
+    #[arg(long)]
+    all: bool,
+    /// Only alerts that may affect this tenant, by id or slug
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Only alerts about this group or its members
+    #[arg(long)]
+    group: Option<String>,
+}
+
+/// Show an alert with its tenant, group and runbook
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve alert get a_0123456789abcdef")]
+struct GetArgs {
+    /// The alert's id
+    alert: String,
+}
+
+/// Acknowledge an alert; it stays open until its cause is gone
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve alert ack a_0123456789abcdef --note 'on my way'\n  reeve alert ack a_0123456789abcdef --undo"
+)]
+struct AckArgs {
+    /// The alert's id
+    alert: String,
+    /// A one-line note for other operators, up to 200 bytes
+    #[arg(long, default_value = "")]
+    note: String,
+    /// Withdraw the acknowledgement
+    #[arg(long, conflicts_with = "note")]
+    undo: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Raise a test alert to check delivery; it resolves after a minute
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve alert test\n  reeve alert test --note 'night shift drill'")]
+struct TestArgs {
+    /// A one-line note to send with it, up to 200 bytes
+    #[arg(long, default_value = "")]
+    note: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn run(alert: AlertArgs, session: &Session) -> Result<(), Failure> {
+    match alert.verb {
+        Verb::Ls(args) => ls(args, session).await,
+        Verb::Get(args) => get(args, session).await,
+        Verb::Ack(args) => ack(args, session).await,
+        Verb::Test(args) => test(args, session).await,
+    }
+}
+
+async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListAlertsRequest {
+        include_resolved: args.all,
+        tenant: args.tenant.unwrap_or_default(),
+        group: args.group.unwrap_or_default(),
+        ..Default::default()
+    };
+    session.print(&list(request, session).await?)
+}
+
+async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListAlertsRequest { include_resolved: true, ..Default::default() };
+    let all = list(request, session).await?.alerts;
+    let Some(alert) = all.iter().find(|alert| alert.id == args.alert) else {
+        let what = format!("alert {} was not found", args.alert);
+        let failure = Failure::new(Exit::NotFound, what, "no open or recently resolved alert has this id");
+        return Err(failure.fix("`reeve alert ls --all` lists them"));
+    };
+    session.print(alert)
+}
+
+/// All alerts that match, most severe first.
+async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
+    let is_filtered = !request.tenant.is_empty() || !request.group.is_empty();
+    let mut alerts = Alerts::default();
+    request.page_size = 1000;
+    loop {
+        let answer = session.api()?.alerts().list_alerts(session.ask(request.clone())).await?.into_inner();
+        // A registry that sends no messages also ignores the filters.
+        if is_filtered && answer.alerts.iter().any(|alert| alert.message.is_empty()) {
+            return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
+        }
+        alerts.alerts.extend(answer.alerts.into_iter().map(Alert::from));
+        alerts.freshness = Some(Freshness::of(answer.freshness));
+        request.page_token = answer.next_page_token;
+        if request.page_token.is_empty() {
+            alerts.sort();
+            return Ok(alerts);
+        }
+    }
+}
+
+async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {
+    let would = match args.undo {
+        true => format!("the acknowledgement of {} would be withdrawn", args.alert),
+        false => format!("{} would be acknowledged", args.alert),
+    };
+    let request = v1::AcknowledgeAlertRequest {
+        request_id: session.request_id(),
+        alert: args.alert,
+        note: args.note,
+        undo: args.undo,
+        validate_only: args.trial.dry_run,
+    };
+    let answer = session.api()?.alerts().acknowledge_alert(session.ask(request)).await?;
+    show(answer.into_inner().alert, would, args.trial, session)
+}
+
+async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
+    let request = v1::TestAlertRequest {
+        request_id: session.request_id(),
+        note: args.note,
+        validate_only: args.trial.dry_run,
+    };
+    let answer = session.api()?.alerts().test_alert(session.ask(request)).await?;
+    let would = "a test alert would be raised".to_owned();
+    show(answer.into_inner().alert, would, args.trial, session)
+}
+
+fn show(
+    alert: Option<v1::Alert>,
+    would: String,
+    trial: DryRunArgs,
+    session: &Session,
+) -> Result<(), Failure> {
+    let alerts = Alerts { alerts: alert.into_iter().map(Alert::from).collect(), freshness: None };
+    trial.print(session, would, alerts)
+}

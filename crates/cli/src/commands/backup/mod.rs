@@ -1,0 +1,194 @@
+//! `reeve backup`: takes, lists and verifies tenants' backups.
+
+mod extract;
+mod policy;
+mod remove;
+mod restore_server;
+pub(crate) mod store;
+pub(crate) mod views;
+mod window;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+
+use crate::args::dry_run::{DryRunArgs, finish};
+use crate::failure::{Exit, Failure, refused};
+use crate::output::Freshness;
+use crate::session::Session;
+use crate::wait::WaitArgs;
+
+pub(crate) const LATEST: &str = "latest";
+
+#[derive(Debug, Args)]
+pub struct Backup {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Create(Create),
+    /// List a tenant's backups and the times that can be restored, or the last backup of every tenant
+    #[command(after_help = "Examples:\n  reeve backup ls\n  reeve backup ls cho-ray")]
+    Ls {
+        /// The tenant's id or slug; it may have been deleted
+        tenant: Option<String>,
+    },
+    /// Show one backup
+    #[command(
+        after_help = "Examples:\n  reeve backup show cho-ray\n  reeve backup show cho-ray b_0123456789abcdef"
+    )]
+    Show(Which),
+    Verify(Verify),
+    Rm(remove::Remove),
+    Extract(Box<extract::Extract>),
+    RestoreServer(Box<restore_server::RestoreServer>),
+    Policy(policy::Policy),
+    /// Add, list and remove the folders and buckets that hold backups
+    #[command(subcommand)]
+    Store(store::Verb),
+}
+
+/// Back up a tenant now
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back. `reeve backup verify --drill` shows whether it also restores."
+)]
+struct Create {
+    /// The tenant's id or slug
+    tenant: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+struct Which {
+    /// The tenant's id or slug
+    tenant: String,
+    /// The backup's id
+    #[arg(default_value = LATEST, value_name = "BACKUP")]
+    id: String,
+    /// The backup's id, given as an option as in `reeve restore`
+    #[arg(long, conflicts_with = "id", hide = true)]
+    backup: Option<String>,
+}
+
+impl Which {
+    fn backup(&self) -> String {
+        self.backup.as_ref().unwrap_or(&self.id).trim().to_ascii_lowercase()
+    }
+}
+
+/// Read a backup back, and check that every byte is as it was written
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve backup verify cho-ray\n  reeve backup verify cho-ray b_0123456789abcdef --drill"
+)]
+struct Verify {
+    #[command(flatten)]
+    which: Which,
+    /// Also restore it to a scratch database and check that; `reeve tenant status` shows the result
+    #[arg(long)]
+    drill: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(backup: Backup, session: &Session) -> Result<(), Failure> {
+    match backup.verb {
+        Verb::Create(args) => create(args, session).await,
+        Verb::Ls { tenant: Some(tenant) } => {
+            session.print(&views::Backups::from(list(session, &tenant).await?))
+        }
+        Verb::Ls { tenant: None } => session.print(&summaries(session).await?),
+        Verb::Show(which) => {
+            let backup = find(list(session, &which.tenant).await?, &which.backup())?;
+            session.print(&views::Backup::from(backup))
+        }
+        Verb::Verify(args) => verify(args, session).await,
+        Verb::Rm(args) => remove::run(args, session).await,
+        Verb::Extract(args) => extract::run(*args, session).await,
+        Verb::RestoreServer(args) => restore_server::run(*args, session).await,
+        Verb::Policy(args) => policy::run(args, session).await,
+        Verb::Store(verb) => store::run(verb, session).await,
+    }
+}
+
+async fn create(args: Create, session: &Session) -> Result<(), Failure> {
+    let request = v1::CreateBackupRequest {
+        request_id: session.request_id(),
+        tenant: args.tenant.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().create_backup(session.ask(request)).await;
+    let response = response.map_err(refused(format!("{} was not backed up", args.tenant)))?;
+    let would = format!("{} would be backed up", args.tenant);
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
+}
+
+async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
+    let (backup, tenant) = (args.which.backup(), args.which.tenant);
+    let would = format!("backup {backup} of {tenant} would be verified");
+    let request = v1::VerifyBackupRequest {
+        request_id: session.request_id(),
+        tenant,
+        backup,
+        drill: args.drill,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().verify_backup(session.ask(request)).await;
+    let response = response.map_err(refused("the backup was not verified"))?;
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
+}
+
+/// A tenant's store, last backup and replaced databases. It is empty if the registry is from before backups.
+pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
+    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
+    match session.api()?.backups().list_backups(session.ask(request)).await {
+        Ok(listed) => Ok(listed.into_inner().summary.unwrap_or_default()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(v1::BackupSummary::default()),
+        Err(status) => Err(status.into()),
+    }
+}
+
+pub(crate) async fn list(session: &Session, tenant: &str) -> Result<v1::ListBackupsResponse, Failure> {
+    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
+    Ok(session.api()?.backups().list_backups(session.ask(request)).await?.into_inner())
+}
+
+/// The backup with this id, or the latest one.
+pub(crate) fn find(listed: v1::ListBackupsResponse, id: &str) -> Result<v1::Backup, Failure> {
+    let summary = listed.summary.unwrap_or_default();
+    let (found, missing) = match id {
+        LATEST => (summary.latest, "verified backup".to_owned()),
+        id => (listed.backups.into_iter().find(|backup| backup.id == id), format!("backup {id}")),
+    };
+    found.ok_or_else(|| {
+        let slug = summary.slug;
+        let fix =
+            format!("`reeve backup ls {slug}` lists its backups, and `reeve backup create {slug}` takes one");
+        Failure {
+            reason: Some(v1::ErrorReason::BackupNotFound),
+            ..Failure::new(Exit::NotFound, format!("tenant {slug} has no {missing}"), "").fix(fix)
+        }
+    })
+}
+
+async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
+    let (mut tenants, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request = v1::ListSummariesRequest { page_size: 1000, page_token, ..Default::default() };
+        let page = session.api()?.backups().list_summaries(session.ask(request)).await?.into_inner();
+        tenants.extend(page.summaries.into_iter().map(views::Summary::from));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
+            let freshness = Freshness::of(page.freshness);
+            return Ok(views::Summaries { tenants, freshness });
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! `reeve backup store`: adds, lists and removes the folders and buckets that hold backups.
+
+mod check;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use reeve_storage::store::{Inline, Location, S3Settings, Store, StoreError};
+use serde_json::json;
+
+use self::check::{Added, MemberCheck, NOT_ADDED};
+use super::views;
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::{Failure, refused};
+use crate::output::Freshness;
+use crate::session::Session;
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    Add(Box<Add>),
+    /// List the stores, and how much each holds
+    #[command(after_help = "Examples:\n  reeve backup store ls")]
+    Ls,
+    Rm(Remove),
+}
+
+/// Add a store for a region's backups, or change the keys and options of one
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier ones stay where they are. Every database host of the region must have a folder mounted at the same path, writable by the agent and by PostgreSQL's user."
+)]
+pub struct Add {
+    /// A folder, or s3://bucket/prefix
+    url: String,
+    /// The region whose backups it holds
+    #[arg(long, value_name = "REGION")]
+    region: String,
+    /// Its name; the region's by default
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Point-in-time recovery window in days, 7 by default; 0 archives no WAL
+    #[arg(long, value_name = "N")]
+    pitr_days: Option<u32>,
+    /// Make it a copy of this store, from which restores read if that one fails
+    #[arg(long, value_name = "STORE", requires = "name", conflicts_with = "pitr_days")]
+    copy_of: Option<String>,
+    /// Do not test the store first
+    #[arg(long)]
+    no_check: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Bucket options")]
+pub(crate) struct Bucket {
+    /// The S3 server, as https://host:port; Amazon S3 by default
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// The bucket's region; us-east-1 by default
+    #[arg(long, value_name = "NAME")]
+    s3_region: Option<String>,
+    /// A file with the access key id; by default AWS_ACCESS_KEY_ID is used
+    #[arg(long, requires = "secret_key_file", value_name = "FILE")]
+    access_key_file: Option<PathBuf>,
+    /// A file with the secret key; by default AWS_SECRET_ACCESS_KEY is used
+    #[arg(long, requires = "access_key_file", value_name = "FILE")]
+    secret_key_file: Option<PathBuf>,
+    /// Let each agent use the role of its pod, container or EC2 instance, instead of keys
+    #[arg(long, conflicts_with = "access_key_file")]
+    instance_role: bool,
+    /// A PEM file with the only CAs to trust for the endpoint
+    #[arg(long, value_name = "FILE")]
+    pub(super) ca_file: Option<PathBuf>,
+    /// Put the bucket's name in the host name, and not in the path
+    #[arg(long)]
+    virtual_hosted: bool,
+    /// Allow an http:// endpoint that is not on loopback
+    #[arg(long)]
+    allow_plain_http: bool,
+    /// Send no SHA-256 checksums, for a server that rejects them
+    #[arg(long)]
+    skip_checksum: bool,
+}
+
+/// Remove a store from the registry; nothing in it is deleted
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve backup store rm vn")]
+pub struct Remove {
+    /// The store's name
+    store: String,
+    /// Remove it even if it holds backups. Its copy takes its place; only `reeve backup extract` can read backups that were not copied
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub(super) async fn run(verb: Verb, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Verb::Add(args) => add(*args, session).await,
+        Verb::Ls => {
+            let listed = list(session).await?;
+            session.print(&views::Stores {
+                stores: listed.stores.into_iter().map(Into::into).collect(),
+                freshness: Freshness::of(listed.freshness),
+            })
+        }
+        Verb::Rm(args) => remove(args, session).await,
+    }
+}
+
+pub(super) async fn list(session: &Session) -> Result<v1::ListStoresResponse, Failure> {
+    let request = session.ask(v1::ListStoresRequest::default());
+    Ok(session.api()?.backups().list_stores(request).await?.into_inner())
+}
+
+async fn add(args: Add, session: &Session) -> Result<(), Failure> {
+    let url = url_of(&args.url)?;
+    let location = Location::parse(&url);
+    let location = location.map_err(|why| Failure::usage(NOT_ADDED, why.replace("backup.s3", "--help")))?;
+    let mut request = v1::AddStoreRequest {
+        request_id: session.request_id(),
+        name: args.name.unwrap_or_default().to_ascii_lowercase(),
+        region: args.region,
+        url,
+        pitr_days: args.pitr_days,
+        copy_of: args.copy_of.unwrap_or_default().to_ascii_lowercase(),
+        validate_only: true,
+        ..Default::default()
+    };
+    match &location {
+        Location::Folder(_) if args.bucket != Bucket::default() => {
+            let failure = Failure::usage(NOT_ADDED, "a folder takes no bucket options");
+            return Err(failure.fix("omit them, or give the bucket as s3://bucket/prefix"));
+        }
+        Location::Folder(path) if !path.is_dir() && (args.no_check || args.trial.dry_run) => {
+            session.say(&format!(
+                "note: {} is not a folder on this machine; it must be one on every database host of {}",
+                path.display(),
+                request.region
+            ))
+        }
+        Location::Folder(_) => {}
+        Location::Bucket { .. } => {
+            let (options, keys) = args.bucket.to_wire().map_err(|failure| failure.doing(NOT_ADDED))?;
+            (request.s3, request.keys) = (Some(options), keys);
+        }
+    }
+    // The registry validates the request before a bucket is written to.
+    let mut added = send(session, &request).await?;
+    let mut checks = Vec::new();
+    if !args.trial.dry_run && !args.no_check {
+        checks = check::run(session, &request, &added.name).await?;
+        let is_tested = checks.iter().any(MemberCheck::has_passed);
+        if let (Some(options), Some(keys), false) = (&added.s3, &request.keys, is_tested) {
+            check(&location, options, keys).await?;
+        }
+    }
+    if !args.trial.dry_run {
+        request.validate_only = false;
+        added = send(session, &request).await?;
+        note_missing_copy(session, &added).await;
+    }
+    let would = format!("store {} would be added", added.name);
+    let store = views::Store::from(added);
+    args.trial.print(session, would, Added { store, checks })
+}
+
+/// A copy follows one store, so it gets nothing of the one that replaces that.
+async fn note_missing_copy(session: &Session, added: &v1::Store) {
+    let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
+    let in_region = stores.iter().filter(|store| store.region == added.region);
+    let originals: Vec<_> = in_region.filter_map(|store| Some(&store.copy.as_ref()?.of)).collect();
+    if added.current && !originals.is_empty() && !originals.contains(&&added.name) {
+        let name = &added.name;
+        session.say(&format!("note: new backups are not copied until you add a store with --copy-of {name}"));
+    }
+}
+
+async fn send(session: &Session, request: &v1::AddStoreRequest) -> Result<v1::Store, Failure> {
+    let response = session.api()?.backups().add_store(session.ask(request.clone())).await;
+    let response = response.map_err(refused(NOT_ADDED)).map_err(|failure| match failure.reason {
+        Some(v1::ErrorReason::AlreadyExists) => failure.fix("give the new store another name with --name"),
+        _ => {
+            Failure { why: failure.why.replace("set allow_plain_http", "add --allow-plain-http"), ..failure }
+        }
+    })?;
+    Ok(response.into_inner().store.unwrap_or_default())
+}
+
+/// A text without a scheme is a folder.
+pub(crate) fn url_of(text: &str) -> Result<String, Failure> {
+    if text.contains("://") {
+        return Ok(text.to_owned());
+    }
+    let path = std::path::absolute(text);
+    let path =
+        path.map_err(|error| Failure::usage(format!("{text:?} is not a folder's path"), error.to_string()))?;
+    Ok(format!("file://{}", path.display()))
+}
+
+impl Bucket {
+    /// Reads the files and variables that the flags name.
+    pub(crate) fn to_wire(&self) -> Result<(v1::S3Options, Option<v1::S3Keys>), Failure> {
+        Ok((self.options()?, self.keys()?))
+    }
+
+    fn options(&self) -> Result<v1::S3Options, Failure> {
+        Ok(v1::S3Options {
+            endpoint: self.endpoint.clone().unwrap_or_default(),
+            region: self.s3_region.clone().unwrap_or_default(),
+            virtual_hosted: self.virtual_hosted,
+            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
+            allow_plain_http: self.allow_plain_http,
+            skip_checksum: self.skip_checksum,
+            instance_role: self.instance_role,
+        })
+    }
+
+    fn keys(&self) -> Result<Option<v1::S3Keys>, Failure> {
+        if self.instance_role {
+            return Ok(None);
+        }
+        let (access_key, secret_key) = match (&self.access_key_file, &self.secret_key_file) {
+            (Some(access), Some(secret)) => (read(access)?, read(secret)?),
+            _ => keys_from_environment()?,
+        };
+        Ok(Some(v1::S3Keys { access_key, secret_key }))
+    }
+}
+
+fn keys_from_environment() -> Result<(String, String), Failure> {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+    let why = match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
+        _ if variable("AWS_SESSION_TOKEN").is_some() => {
+            "the keys in the environment are temporary (AWS_SESSION_TOKEN)"
+        }
+        (Some(access), Some(secret)) => return Ok((access.trim().to_owned(), secret.trim().to_owned())),
+        _ => "a bucket needs keys, and AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY is not set",
+    };
+    Err(Failure::usage(why, "").fix("give --access-key-file and --secret-key-file, or --instance-role"))
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path);
+    let text =
+        text.map_err(|error| Failure::usage(format!("cannot read {}", path.display()), error.to_string()))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+/// Opens a store from this machine, without sending a request.
+pub(crate) fn open(
+    location: &Location,
+    options: &v1::S3Options,
+    keys: Option<&v1::S3Keys>,
+) -> Result<Store, StoreError> {
+    let mut settings = S3Settings {
+        endpoint: options.endpoint.clone(),
+        instance_role: options.instance_role,
+        path_style: !options.virtual_hosted,
+        checksum: !options.skip_checksum,
+        allow_plain_http: options.allow_plain_http,
+        ..S3Settings::default()
+    };
+    if !options.region.is_empty() {
+        settings.region.clone_from(&options.region);
+    }
+    let inline = Inline {
+        keys: keys.map(|keys| (keys.access_key.clone().into(), keys.secret_key.clone().into())),
+        ca_pem: options.ca_pem.clone(),
+    };
+    Store::open_with(location, &settings, &inline)
+}
+
+/// Tests a bucket from this machine, when no member could.
+async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) -> Result<(), Failure> {
+    let name = format!("check-{}", reeve_client::request_id());
+    let checked = async { open(location, options, Some(keys))?.check(&name, false).await };
+    checked.await.map_err(|error| {
+        let why = format!("a test of the bucket failed: {}", error.what.replace("backup.s3.", ""));
+        Failure::error(NOT_ADDED, why)
+            .fix("correct that; if only the database hosts can reach it, add --no-check")
+    })
+}
+
+async fn remove(args: Remove, session: &Session) -> Result<(), Failure> {
+    let store = args.store;
+    let request = v1::RemoveStoreRequest {
+        request_id: session.request_id(),
+        store: store.clone(),
+        force: args.force,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().remove_store(session.ask(request)).await;
+    response.map_err(refused(format!("store {store} was not removed")))?;
+    match args.trial.dry_run {
+        true => {
+            dry_run::tell(session, format!("store {store} would be removed"), json!({ "removed": store }))
+        }
+        false => session.print(&views::RemovedStore { removed: store }),
+    }
+}

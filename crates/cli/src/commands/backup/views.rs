@@ -1,0 +1,580 @@
+//! Output for backup stores, policies and backups.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use super::window;
+use crate::output::{
+    Freshness, Page, Show, ago_ms, bytes, col, cut, lines, pairs, plain, spare, table, time, to_the_second,
+    wide, wrap,
+};
+
+#[derive(Serialize)]
+pub struct Store {
+    name: String,
+    region: String,
+    url: String,
+    endpoint: String,
+    pitr_days: u32,
+    /// It receives its region's new backups.
+    current: bool,
+    backups: u64,
+    size_bytes: u64,
+    create_time: String,
+    /// Set if it gets a copy of another store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy: Option<StoreCopy>,
+}
+
+#[derive(Serialize)]
+struct StoreCopy {
+    of: String,
+    pending_backups: u64,
+    pending_archives: u64,
+    behind_ms: u64,
+    error: String,
+}
+
+impl StoreCopy {
+    fn summary(&self) -> String {
+        let lag = match (self.pending_backups, self.pending_archives, self.behind_ms) {
+            (0, 0, 0) => "it is up to date".to_owned(),
+            (backups, archives, behind_ms) => format!(
+                "it is at most {} behind; not copied yet: {backups} backups, {archives} WAL archives",
+                crate::output::rough(behind_ms)
+            ),
+        };
+        match self.error.as_str() {
+            "" => format!("a copy of {}; {lag}", self.of),
+            error => format!("a copy of {}; {lag}; copying fails in {error}", self.of),
+        }
+    }
+}
+
+impl From<v1::Store> for Store {
+    fn from(store: v1::Store) -> Store {
+        Store {
+            name: store.name,
+            region: store.region,
+            url: store.url,
+            endpoint: store.s3.unwrap_or_default().endpoint,
+            pitr_days: store.pitr_days,
+            current: store.current,
+            backups: store.backups,
+            size_bytes: store.size_bytes,
+            create_time: time(store.create_time),
+            copy: store.copy.map(|copy| StoreCopy {
+                of: copy.of,
+                pending_backups: copy.pending_backups,
+                pending_archives: copy.pending_archives,
+                behind_ms: copy.behind.map_or(0, ago_ms),
+                error: copy.error,
+            }),
+        }
+    }
+}
+
+impl Store {
+    fn wal(&self) -> String {
+        match self.pitr_days {
+            0 => "off".to_owned(),
+            days => format!("{days} d"),
+        }
+    }
+}
+
+impl Show for Store {
+    fn page(&self) -> Page {
+        pairs([
+            ("store", self.name.clone()),
+            ("region", self.region.clone()),
+            ("url", self.url.clone()),
+            ("endpoint", self.endpoint.clone()),
+            ("gets new backups", yes_or_no(self.current)),
+            ("copy of", self.copy.as_ref().map(|copy| copy.of.clone()).unwrap_or_default()),
+            ("WAL archive", self.wal()),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Stores {
+    pub stores: Vec<Store>,
+    pub freshness: Freshness,
+}
+
+impl Show for Stores {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.stores)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.stores.iter().map(|store| store.name.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |store: &Store| {
+            vec![
+                store.name.clone(),
+                store.region.clone(),
+                yes_or_no(store.current),
+                store.backups.to_string(),
+                bytes(store.size_bytes),
+                store.wal(),
+                store.url.clone(),
+                store.endpoint.clone(),
+                store.create_time.clone(),
+            ]
+        };
+        let head = [
+            col("STORE"),
+            col("REGION"),
+            col("CURRENT"),
+            col("BACKUPS"),
+            col("SIZE"),
+            spare("WAL"),
+            cut("URL"),
+            wide("ENDPOINT"),
+            wide("ADDED"),
+        ];
+        let page = table(head, self.stores.iter().map(row)).or(
+            "no stores, so no tenant is backed up; add one with `reeve backup store add URL --region REGION`",
+        );
+        let copies = self.stores.iter().filter_map(|store| Some((&store.name, store.copy.as_ref()?)));
+        copies.fold(page, |page, (name, copy)| {
+            page.and(Page::sentences(format!("{name} is {}", copy.summary())))
+        })
+    }
+}
+
+#[derive(Serialize)]
+pub struct RemovedStore {
+    pub removed: String,
+}
+
+impl Show for RemovedStore {
+    fn page(&self) -> Page {
+        format!("store {} was removed; nothing in it was deleted", self.removed).into()
+    }
+}
+
+#[derive(Serialize)]
+pub struct Policy {
+    /// 0: off.
+    every_ms: u64,
+    daily: u32,
+    weekly: u32,
+    monthly: u32,
+    yearly: u32,
+    /// 0: off.
+    drill_every_ms: u64,
+    keep_replaced_ms: u64,
+}
+
+impl From<v1::BackupPolicy> for Policy {
+    fn from(policy: v1::BackupPolicy) -> Policy {
+        Policy {
+            every_ms: policy.every.map_or(0, ago_ms),
+            daily: policy.daily(),
+            weekly: policy.weekly(),
+            monthly: policy.monthly(),
+            yearly: policy.yearly(),
+            drill_every_ms: policy.drill_every.map_or(0, ago_ms),
+            keep_replaced_ms: policy.keep_replaced.map_or(0, ago_ms),
+        }
+    }
+}
+
+impl Policy {
+    fn retention(&self) -> String {
+        let Policy { daily, weekly, monthly, yearly, .. } = self;
+        format!("{daily} daily, {weekly} weekly, {monthly} monthly, {yearly} yearly")
+    }
+}
+
+impl Show for Policy {
+    fn page(&self) -> Page {
+        pairs([
+            ("backups", every(self.every_ms)),
+            ("retention", self.retention()),
+            ("drills", every(self.drill_every_ms)),
+            ("replaced databases", format!("kept for {}", exact(self.keep_replaced_ms))),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Backup {
+    id: String,
+    kind: String,
+    state: String,
+    store: String,
+    /// The tenant id under which the store holds it.
+    owner_id: String,
+    data_time: String,
+    verify_time: String,
+    /// When a drill last restored it. Empty: it has only been read back, or has failed to load since.
+    drill_time: String,
+    /// When it failed to load, if that was the last attempt.
+    load_failure_time: String,
+    size_bytes: u64,
+    database_bytes: u64,
+    rows: u64,
+    schema_version: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    schema_version_name: String,
+    /// Empty: it is about to expire.
+    kept_as: String,
+}
+
+impl From<v1::Backup> for Backup {
+    fn from(backup: v1::Backup) -> Backup {
+        Backup {
+            kind: plain(backup.kind().as_str_name(), "KIND_"),
+            state: plain(backup.state().as_str_name(), "STATE_"),
+            id: backup.id,
+            store: backup.store,
+            owner_id: backup.owner_id,
+            data_time: time(backup.data_time),
+            verify_time: time(backup.verify_time),
+            drill_time: time(backup.drill_time),
+            load_failure_time: time(backup.load_failure_time),
+            size_bytes: backup.size_bytes,
+            database_bytes: backup.database_bytes,
+            rows: backup.rows,
+            schema_version: backup.schema_version,
+            schema_version_name: backup.schema_version_name,
+            kept_as: backup.kept_as,
+        }
+    }
+}
+
+impl Backup {
+    /// How far it has been checked. JSON has "verified" for each of the first three.
+    fn checked(&self) -> String {
+        match self.state.as_str() {
+            "verified" if !self.load_failure_time.is_empty() => "failed to load",
+            "verified" if !self.drill_time.is_empty() => "restored in a drill",
+            "verified" => "read back",
+            "no_key" => "no key",
+            other => other,
+        }
+        .to_owned()
+    }
+}
+
+impl Show for Backup {
+    fn page(&self) -> Page {
+        pairs([
+            ("backup", self.id.clone()),
+            ("kind", self.kind.clone()),
+            ("state", self.checked()),
+            ("data as of", self.data_time.clone()),
+            ("last read back", self.verify_time.clone()),
+            ("restored in a drill", self.drill_time.clone()),
+            ("failed to load", self.load_failure_time.clone()),
+            ("store", self.store.clone()),
+            ("stored under", self.owner_id.clone()),
+            ("size", bytes(self.size_bytes)),
+            ("database size", bytes(self.database_bytes)),
+            ("rows", self.rows.to_string()),
+            (
+                "schema version",
+                crate::commands::schema::label(&self.schema_version_name, self.schema_version),
+            ),
+            ("kept as", self.kept_as.clone()),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Summary {
+    tenant_id: String,
+    pub slug: String,
+    policy: Policy,
+    /// False: it follows the fleet's default.
+    own_policy: bool,
+    legal_hold: bool,
+    /// Empty: none of its regions has one.
+    store: String,
+    backup_count: u32,
+    size_bytes: u64,
+    latest: Option<Backup>,
+    next_time: String,
+    overdue: bool,
+    backup_error: String,
+    expiry_error: String,
+    restore_error: String,
+    last_drill: Option<Drill>,
+    replaced: Vec<Replaced>,
+    delete_time: String,
+    undelete_until: String,
+    /// The times that can be restored.
+    window: Option<Window>,
+}
+
+#[derive(Serialize)]
+struct Window {
+    ranges: Vec<Range>,
+    /// After the last report of an archive that is no longer written. Only a restore finds out whether it holds them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unconfirmed_ranges: Vec<Range>,
+    /// Why the last range does not reach the present. Empty: it does.
+    closed_reason: String,
+    #[serde(skip)]
+    text: String,
+}
+
+#[derive(Serialize)]
+struct Range {
+    start_time: String,
+    end_time: String,
+}
+
+impl From<v1::RestoreWindow> for Window {
+    fn from(wire: v1::RestoreWindow) -> Window {
+        let range = |range: &v1::TimeRange| Range {
+            start_time: time(range.start_time),
+            end_time: time(range.end_time),
+        };
+        Window {
+            text: window::describe(&wire),
+            ranges: wire.ranges.iter().map(range).collect(),
+            unconfirmed_ranges: wire.unconfirmed_ranges.iter().map(range).collect(),
+            closed_reason: wire.closed_reason,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Drill {
+    backup_id: String,
+    time: String,
+    took_ms: Option<u64>,
+    /// Empty: it passed.
+    error: String,
+}
+
+#[derive(Serialize)]
+struct Replaced {
+    name: String,
+    group: String,
+    replace_time: String,
+    keep_until: String,
+}
+
+impl From<v1::BackupSummary> for Summary {
+    fn from(summary: v1::BackupSummary) -> Summary {
+        let drill = |drill: v1::Drill| Drill {
+            backup_id: drill.backup_id,
+            time: time(drill.time),
+            took_ms: drill.took.map(ago_ms),
+            error: drill.error,
+        };
+        let replaced = |kept: v1::ReplacedDatabase| Replaced {
+            name: kept.name,
+            group: kept.group,
+            replace_time: time(kept.replace_time),
+            keep_until: time(kept.keep_until),
+        };
+        Summary {
+            tenant_id: summary.tenant_id,
+            slug: summary.slug,
+            policy: summary.policy.unwrap_or_default().into(),
+            own_policy: summary.own_policy,
+            legal_hold: summary.legal_hold,
+            store: summary.store,
+            backup_count: summary.backups,
+            size_bytes: summary.size_bytes,
+            latest: summary.latest.map(Into::into),
+            next_time: time(summary.next_time),
+            overdue: summary.overdue,
+            backup_error: summary.backup_error,
+            expiry_error: summary.expiry_error,
+            restore_error: summary.restore_error,
+            last_drill: summary.last_drill.map(drill),
+            replaced: summary.replaced.into_iter().map(replaced).collect(),
+            delete_time: time(summary.delete_time),
+            undelete_until: time(summary.undelete_until),
+            window: summary.window.map(Into::into),
+        }
+    }
+}
+
+impl Summary {
+    fn is_deleted(&self) -> bool {
+        !self.delete_time.is_empty()
+    }
+
+    /// What needs attention, or is unusual.
+    fn notes(&self) -> String {
+        let notes = [
+            (self.is_deleted(), "deleted"),
+            (!self.is_deleted() && self.store.is_empty(), "no store"),
+            (self.overdue, "overdue"),
+            (!self.backup_error.is_empty(), "last backup failed"),
+            (self.last_drill.as_ref().is_some_and(|drill| !drill.error.is_empty()), "drill failed"),
+            (!self.restore_error.is_empty(), "restore failed"),
+            (!self.expiry_error.is_empty(), "expiry failed"),
+            (self.legal_hold, "legal hold"),
+        ];
+        let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
+        notes.collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Show for Summary {
+    fn page(&self) -> Page {
+        let drill = |drill: &Drill| match drill.took_ms {
+            Some(ms) => format!("{}, passed in {:.1} s", to_the_second(&drill.time), ms as f64 / 1000.0),
+            None => format!("{}, failed: {}", to_the_second(&drill.time), drill.error),
+        };
+        let replaced = self.replaced.iter().map(|kept| {
+            let (from, until) = (to_the_second(&kept.replace_time), to_the_second(&kept.keep_until));
+            format!("{from}, kept on {} until {until}", kept.group)
+        });
+        let never = self.latest.is_some().then(|| "never".to_owned());
+        let origin = if self.own_policy { "" } else { " (the fleet's default)" };
+        let policy = format!("{}; keeps {}{origin}", every(self.policy.every_ms), self.policy.retention());
+        pairs([
+            ("tenant", format!("{} ({})", self.slug, self.tenant_id)),
+            ("status", self.notes()),
+            ("deleted", to_the_second(&self.delete_time)),
+            ("undelete until", to_the_second(&self.undelete_until)),
+            ("store", self.store.clone()),
+            ("policy", policy),
+            ("next backup", to_the_second(&self.next_time)),
+            ("any second", self.window.as_ref().map(|window| window.text.clone()).unwrap_or_default()),
+            ("last drill", self.last_drill.as_ref().map(drill).or(never).unwrap_or_default()),
+            ("replaced", replaced.collect::<Vec<_>>().join("\n")),
+            ("backup error", self.backup_error.clone()),
+            ("restore error", self.restore_error.clone()),
+            ("expiry error", self.expiry_error.clone()),
+        ])
+    }
+}
+
+/// One tenant's backups, newest first.
+#[derive(Serialize)]
+pub struct Backups {
+    summary: Summary,
+    backups: Vec<Backup>,
+    freshness: Freshness,
+}
+
+impl From<v1::ListBackupsResponse> for Backups {
+    fn from(listed: v1::ListBackupsResponse) -> Backups {
+        Backups {
+            summary: listed.summary.unwrap_or_default().into(),
+            backups: listed.backups.into_iter().map(Into::into).collect(),
+            freshness: Freshness::of(listed.freshness),
+        }
+    }
+}
+
+impl Show for Backups {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.backups)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.backups.iter().map(|backup| backup.id.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |backup: &Backup| {
+            vec![
+                backup.id.clone(),
+                to_the_second(&backup.data_time),
+                backup.kind.clone(),
+                backup.checked(),
+                bytes(backup.size_bytes),
+                backup.rows.to_string(),
+                crate::commands::schema::label(&backup.schema_version_name, backup.schema_version),
+                backup.kept_as.clone(),
+                backup.store.clone(),
+                backup.verify_time.clone(),
+            ]
+        };
+        let head = [
+            col("BACKUP"),
+            col("DATA AS OF"),
+            spare("KIND"),
+            col("STATE"),
+            col("SIZE"),
+            spare("ROWS"),
+            spare("SCHEMA"),
+            spare("KEPT AS"),
+            wide("STORE"),
+            wide("READ BACK"),
+        ];
+        self.summary.page().and(table(head, self.backups.iter().map(row)).or("no backups"))
+    }
+}
+
+/// How well each tenant is protected.
+#[derive(Serialize)]
+pub struct Summaries {
+    pub tenants: Vec<Summary>,
+    pub freshness: Freshness,
+}
+
+impl Show for Summaries {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.tenants)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.tenants.iter().map(|tenant| tenant.slug.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |tenant: &Summary| {
+            let latest = tenant.latest.as_ref().map(|backup| to_the_second(&backup.data_time));
+            let drill = tenant.last_drill.as_ref().map(|drill| to_the_second(&drill.time));
+            vec![
+                tenant.slug.clone(),
+                tenant.tenant_id.clone(),
+                tenant.backup_count.to_string(),
+                bytes(tenant.size_bytes),
+                latest.unwrap_or_else(|| "never".to_owned()),
+                tenant.latest.as_ref().map(Backup::checked).unwrap_or_default(),
+                tenant.notes(),
+                to_the_second(&tenant.next_time),
+                drill.unwrap_or_default(),
+                tenant.store.clone(),
+            ]
+        };
+        let head = [
+            col("TENANT"),
+            spare("ID"),
+            col("BACKUPS"),
+            spare("SIZE"),
+            col("LAST"),
+            col("CHECKED"),
+            wrap("STATUS"),
+            wide("NEXT"),
+            wide("LAST DRILL"),
+            wide("STORE"),
+        ];
+        table(head, self.tenants.iter().map(row))
+    }
+}
+
+fn yes_or_no(flag: bool) -> String {
+    if flag { "yes" } else { "no" }.to_owned()
+}
+
+fn every(ms: u64) -> String {
+    match ms {
+        0 => "off".to_owned(),
+        ms => format!("every {}", exact(ms)),
+    }
+}
+
+/// A duration as its flag takes it, in the largest unit that divides it.
+fn exact(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let (size, unit) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / size)
+}

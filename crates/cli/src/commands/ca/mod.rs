@@ -1,0 +1,165 @@
+//! `reeve ca`: shows the certificate authority, renews the issuing CA and replaces the root.
+
+mod views;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use reeve_client::v1::rotate_ca_request::Step;
+
+use self::views::{Bundle, Status};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub struct Ca {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Show the roots, the issuing CA, and who has not caught up with a rotation
+    #[command(after_help = "Examples:\n  reeve ca status\n  reeve ca status -o json")]
+    Status,
+    /// Print the trusted roots as PEM
+    #[command(after_help = "Examples:\n  reeve ca bundle > roots.crt")]
+    Bundle,
+    /// Update your certificate and root file after the CA has changed
+    #[command(
+        after_help = "Examples:\n  reeve ca sync\n  reeve ca sync --cert ehr/client.crt --key ehr/client.key --ca ehr/root.crt"
+    )]
+    Sync,
+    /// Replace the issuing CA now; it also renews itself at half of its life
+    #[command(after_help = "Examples:\n  reeve ca renew\n  reeve ca renew --root-key ca/root.key --keep-key")]
+    Renew(Renew),
+    /// Replace the root CA: start, switch, finish
+    #[command(subcommand)]
+    Rotate(Rotate),
+}
+
+#[derive(Debug, Args)]
+struct Renew {
+    /// The root CA's private key, if the registry does not hold it: ca/root.key from `cluster init`
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Store that key in the registry, encrypted, so that the issuing CA renews itself
+    #[arg(long, requires = "root_key")]
+    keep_key: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Rotate {
+    /// Create a new root, and trust both
+    #[command(after_help = "Examples:\n  reeve ca rotate start")]
+    Start(DryRunArgs),
+    /// Let the new root issue, once everyone trusts it
+    #[command(after_help = "Examples:\n  reeve ca rotate switch")]
+    Switch(Gated),
+    /// Stop trusting the old root, once everyone has a new certificate; this cannot be reverted
+    #[command(after_help = "Examples:\n  reeve ca rotate finish")]
+    Finish(Gated),
+    /// Go back one step: let the old root issue again, or drop the new one
+    #[command(after_help = "Examples:\n  reeve ca rotate revert")]
+    Revert(Gated),
+}
+
+#[derive(Debug, Args)]
+struct Gated {
+    /// Go on although those that are behind lose access
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
+    match ca.verb {
+        Verb::Status => session.print(&Status::from(get(session).await?)),
+        Verb::Bundle => session.print(&Bundle { roots_pem: get(session).await?.roots_pem }),
+        Verb::Sync => {
+            session.follow_ca().await?;
+            session.say("your certificate and roots are up to date");
+            Ok(())
+        }
+        Verb::Renew(args) => renew(args, session).await,
+        Verb::Rotate(Rotate::Start(trial)) => {
+            let args = Gated { force: false, trial };
+            rotate(Step::Start, args, "a new root would be created and trusted", session).await
+        }
+        Verb::Rotate(Rotate::Switch(args)) => {
+            rotate(Step::Switch, args, "the new root would issue", session).await
+        }
+        Verb::Rotate(Rotate::Finish(args)) => {
+            rotate(Step::Finish, args, "the old root would be dropped", session).await
+        }
+        Verb::Rotate(Rotate::Revert(args)) => {
+            rotate(Step::Revert, args, "the rotation would go back one step", session).await
+        }
+    }
+}
+
+async fn get(session: &Session) -> Result<v1::Ca, Failure> {
+    let response = session.api()?.ca().get_ca(session.ask(v1::GetCaRequest::default())).await?;
+    Ok(response.into_inner().ca.unwrap_or_default())
+}
+
+async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
+    const STAYS: &str = "the issuing CA was not renewed";
+    let secret_key = match &args.root_key {
+        None => String::new(),
+        Some(path) => {
+            let unusable =
+                |why: String| Failure::usage(STAYS, format!("--root-key {}: {why}", path.display()));
+            let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+            // The other root.key, which encrypts all secrets, must not leave this machine by mistake.
+            if !text.contains("PRIVATE KEY-----") {
+                let fix = "use root.key in the folder ca, not the one next to that folder";
+                return Err(unusable("it holds no PEM private key".to_owned()).fix(fix));
+            }
+            text
+        }
+    };
+    let request = v1::RenewCaRequest {
+        request_id: session.request_id(),
+        secret_key,
+        keep_key: args.keep_key,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.ca().renew_ca(session.ask(request)).await;
+    let ca = response.map_err(|status| Failure::from(status).doing(STAYS))?.into_inner().ca;
+    print(ca, "the issuing CA would be renewed", args.trial, session).await
+}
+
+async fn rotate(step: Step, args: Gated, would: &str, session: &Session) -> Result<(), Failure> {
+    // Otherwise the caller could be the one that the step waits for, or cuts off.
+    if !args.trial.dry_run {
+        session.follow_ca().await?;
+    }
+    let request = v1::RotateCaRequest {
+        request_id: session.request_id(),
+        step: step as i32,
+        force: args.force,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.ca().rotate_ca(session.ask(request)).await;
+    let response = response.map_err(|status| Failure::from(status).doing("the root CA was not changed"))?;
+    print(response.into_inner().ca, would, args.trial, session).await
+}
+
+async fn print(ca: Option<v1::Ca>, would: &str, trial: DryRunArgs, session: &Session) -> Result<(), Failure> {
+    if trial.dry_run {
+        return trial.print(session, would.to_owned(), Status::from(ca.unwrap_or_default()));
+    }
+    if let Err(failure) = session.follow_ca().await {
+        session.say(&format!(
+            "warning: your own certificate was not updated, which `reeve ca sync` retries: {}",
+            failure.why
+        ));
+    }
+    session.print(&Status::from(get(session).await.ok().or(ca).unwrap_or_default()))
+}

@@ -1,0 +1,146 @@
+//! `reeve cdc create`: creates a stream, and waits until its agents have checked the tables.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args};
+use reeve_client::v1::{self, ErrorReason, StreamState};
+
+use super::view::{Stream, WithSecret};
+use super::{POLL, get, list, remove};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::args::sink::{CredentialArgs, NatsArgs};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+/// Send a tenant's rows, and then every change, to an HTTP endpoint or NATS JetStream
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("source").required(true),
+    after_help = "Examples:
+  reeve cdc create cho-ray --to https://billing.example/changes --tables visit,invoice
+  reeve cdc create --channel ehr --to tls://bus.example:4222/ehr.changes --region vn --mask rules.toml
+
+An admin must have allowed the sink's host. An HTTP sink's signing secret is shown only once.
+In a group that release 0.2 or earlier created, the first stream needs one restart of PostgreSQL."
+)]
+pub struct Create {
+    /// The tenant's id or slug
+    #[arg(group = "source")]
+    tenant: Option<String>,
+    /// Every tenant of this schema channel, also later ones, but no clones
+    #[arg(long, group = "source")]
+    channel: Option<String>,
+    /// https://HOST/PATH, or nats:// or tls://HOST:PORT[,HOST:PORT]/SUBJECT; credentials in it are stored encrypted
+    #[arg(long = "to", value_name = "URL", env = "REEVE_SINK_URL", hide_env_values = true)]
+    sink_url: String,
+    /// The region that the sink is in [default: the only one that the tenant allows]
+    #[arg(long)]
+    region: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    #[command(flatten)]
+    nats: NatsArgs,
+    /// Only these tables, as TABLE or SCHEMA.TABLE [default: all]
+    #[arg(long, value_name = "TABLE", value_delimiter = ',', num_args = 1..)]
+    tables: Vec<String>,
+    /// A file of masking rules; every column needs one
+    #[arg(long, value_name = "RULES")]
+    mask: Option<PathBuf>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> {
+    let request = session.ask(v1::CreateStreamRequest {
+        mask: args.mask.as_deref().map(crate::commands::mask::rules_file::read).transpose()?,
+        request_id: session.request_id(),
+        tenant: args.tenant.unwrap_or_default(),
+        channel: args.channel.unwrap_or_default(),
+        sink_url: args.sink_url,
+        region: args.region.unwrap_or_default(),
+        tables: args.tables,
+        credentials: args.credentials.read(Some(&args.nats))?,
+        validate_only: args.trial.dry_run,
+    });
+    let response = session.api()?.cdc().create_stream(request).await?.into_inner();
+    let mut stream = response.stream.unwrap_or_default();
+    if args.trial.dry_run {
+        let would = format!("a stream to {} would be created; its tables were not checked", stream.sink);
+        stream.id.clear();
+        return dry_run::tell(session, would, Stream::from(stream));
+    }
+
+    let id = stream.id.clone();
+    let waited = tokio::select! {
+        checked = until_checked(session, &mut stream) => checked,
+        () = tokio::time::sleep(session.wait_timeout()) => Err(not_checked(Exit::TimedOut, &id)),
+        _ = tokio::signal::ctrl_c() => Err(not_checked(Exit::Interrupted, &id)),
+    };
+    if stream.state() == StreamState::Refused {
+        return Err(refused(session, stream).await);
+    }
+    // The stream exists whatever ended the wait, and its secret is never shown again.
+    session.print(&WithSecret { stream: Stream::from(stream), signing_secret: response.signing_secret })?;
+    let members = waited?;
+    let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
+    for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
+        session.complain(&format!(
+            "warning: nothing is sent from group {group} until its PostgreSQL has restarted with wal_level = logical. \
+             That briefly disconnects all its tenants. Wait for its maintenance window if it has one, or run: \
+             reeve group restart {group}"
+        ));
+    }
+    Ok(())
+}
+
+/// Keeps `stream` current until it is refused, or no tenant's check is outstanding. Returns its tenants' streams.
+async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
+    loop {
+        // The members are read first, so that a refusal which has removed them is seen.
+        let is_channel = !stream.channel.is_empty();
+        let mut members = match is_channel {
+            true => list(session, "", &stream.id).await?,
+            false => Vec::new(),
+        };
+        *stream = get(session, &stream.id).await?;
+        if !is_channel {
+            members.push(stream.clone());
+        }
+        // Until a tenant is accepted, the registry removes a refused stream by itself.
+        let is_final = stream.sink.is_empty() || stream.accepted;
+        if (stream.state() == StreamState::Refused && is_final) || members.iter().all(is_settled) {
+            return Ok(members);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// A stream that the registry holds back is checked only when it runs.
+fn is_settled(stream: &v1::Stream) -> bool {
+    stream.accepted || matches!(stream.state(), StreamState::Paused | StreamState::Stopped)
+}
+
+fn not_checked(exit: Exit, id: &str) -> Failure {
+    let why = "the stream exists, but its tables were not checked yet; it is removed if they are refused";
+    Failure::new(exit, format!("stopped waiting for stream {id}"), why).fix(format!("reeve cdc status {id}"))
+}
+
+/// The registry has removed a refused stream, unless it is a channel's and another tenant was accepted first.
+async fn refused(session: &Session, stream: v1::Stream) -> Failure {
+    let (id, why) = (&stream.id, stream.detail);
+    if stream.channel.is_empty() {
+        let what = format!("tenant {} cannot be streamed; no stream was created", stream.tenant);
+        return Failure::new(Exit::Conflict, what, why);
+    }
+    match remove(session, id, reeve_client::request_id(), false).await {
+        Err(failure) if failure.reason != Some(ErrorReason::StreamNotFound) => {
+            let what = format!("a tenant cannot be streamed, and stream {id} still sends the others");
+            Failure::new(Exit::Conflict, what, why).fix(format!("reeve cdc rm {id}"))
+        }
+        _ => {
+            let what = "a tenant cannot be streamed, so the stream was removed; rows of other tenants may have been sent";
+            Failure::new(Exit::Conflict, what, why)
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! What a command would do to change streams, as clauses for the sentence of its dry run.
+
+use std::collections::BTreeSet;
+
+use reeve_client::v1;
+
+use super::list;
+use crate::args::dry_run::DryRunArgs;
+use crate::commands::tenant;
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// A clause names so many streams, and counts the rest.
+const NAMED_MAX: usize = 3;
+
+/// What happens to the tenants.
+pub enum Change<'a> {
+    /// Each tenant, by id or slug, goes to a group. That is empty if it is not known yet.
+    Move(Vec<(&'a str, &'a str)>),
+    /// Its database is replaced in its group.
+    Restore(&'a str),
+    Delete(&'a str),
+    SetChannel {
+        tenant: &'a str,
+        channel: &'a str,
+    },
+    Migrate(&'a str),
+    /// Of a channel.
+    Rollout(&'a str),
+}
+
+impl<'a> Change<'a> {
+    /// The moves of a drain, an upgrade or a recovery.
+    pub fn of_evacuation(evacuation: &'a v1::Evacuation) -> Change<'a> {
+        let tenants = evacuation.tenants.iter();
+        let moved = tenants.filter(|tenant| tenant.error.is_empty());
+        let moves = moved.map(|tenant| match tenant.to_group.as_str() {
+            "" if evacuation.kind() != v1::evacuation::Kind::Drain => {
+                (tenant.tenant_id.as_str(), evacuation.to.as_str())
+            }
+            to => (tenant.tenant_id.as_str(), to),
+        });
+        Change::Move(moves.collect())
+    }
+
+    /// Each clause begins with "; ". Empty if no stream is affected, or if this is not a dry run.
+    pub async fn clauses(self, session: &Session, trial: DryRunArgs) -> String {
+        if !trial.dry_run {
+            return String::new();
+        }
+        let clauses = self.describe(session).await;
+        let clauses = clauses.unwrap_or_else(|_| vec!["change streams were not checked".to_owned()]);
+        clauses.iter().flat_map(|clause| ["; ", clause]).collect()
+    }
+
+    async fn describe(self, session: &Session) -> Result<Vec<String>, Failure> {
+        let all = match self {
+            Change::Restore(tenant) | Change::Delete(tenant) | Change::Migrate(tenant) => {
+                list(session, tenant, "").await?
+            }
+            _ => list(session, "", "").await?,
+        };
+        let is_of = |stream: &v1::Stream, tenant: &str| {
+            !stream.tenant_id.is_empty()
+                && [&stream.tenant_id, &stream.tenant].iter().any(|known| known.eq_ignore_ascii_case(tenant))
+        };
+        let only = |is_affected: &dyn Fn(&v1::Stream) -> bool| -> Vec<&v1::Stream> {
+            all.iter().filter(|stream| is_affected(stream)).collect()
+        };
+        let gap = "would have a gap and send a new snapshot";
+        Ok(match self {
+            _ if all.is_empty() => Vec::new(),
+            Change::Restore(_) => Vec::from_iter(clause(&only(&|_| true), gap)),
+            Change::Delete(_) => {
+                Vec::from_iter(clause(&only(&|_| true), "would send a last event and be removed"))
+            }
+            Change::Migrate(_) => migration(&only(&|_| true)),
+            Change::Move(moves) => {
+                let streams = only(&|stream| moves.iter().any(|(tenant, _)| is_of(stream, tenant)));
+                let with_streams =
+                    moves.iter().filter(|(tenant, _)| streams.iter().any(|one| is_of(one, tenant)));
+                let groups: BTreeSet<&str> = with_streams.map(|(_, group)| *group).collect();
+                let mut clauses = Vec::from_iter(clause(&streams, gap));
+                for group in groups {
+                    clauses.extend(restart(session, group).await);
+                }
+                clauses
+            }
+            Change::SetChannel { tenant, channel } => {
+                let is_other = |stream: &v1::Stream| !stream.channel.is_empty() && stream.channel != channel;
+                let left = only(&|stream| is_of(stream, tenant) && is_other(stream));
+                let has = |parent: &str| all.iter().any(|one| one.parent_id == parent && is_of(one, tenant));
+                let joined = only(&|one| one.tenant_id.is_empty() && one.channel == channel && !has(&one.id));
+                let left = clause(&left, "would send a last event and be removed");
+                let joined = clause(&joined, "would send the tenant's rows, unless it is a clone");
+                left.into_iter().chain(joined).collect()
+            }
+            Change::Rollout(channel) => {
+                let (mut tenants, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
+                tenants
+                    .retain(|tenant| tenant.schema.as_ref().is_some_and(|schema| schema.channel == channel));
+                let ids: BTreeSet<&String> = tenants.iter().map(|tenant| &tenant.id).collect();
+                migration(&only(&|stream| ids.contains(&stream.tenant_id)))
+            }
+        })
+    }
+}
+
+fn migration(streams: &[&v1::Stream]) -> Vec<String> {
+    let masked: Vec<&v1::Stream> = streams.iter().copied().filter(|stream| stream.masked).collect();
+    let resent =
+        "would send a table again if a migration rewrites or renames it or changes its key (not checked)";
+    let stopped = "would stop at a new column without a masking rule (not checked) until `reeve cdc set --mask` gives it one";
+    clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
+}
+
+/// Whether a group must restart before it can run streams. `None` if it need not.
+async fn restart(session: &Session, group: &str) -> Option<String> {
+    let levels = wal_levels(session, group).await.unwrap_or_default();
+    if levels.iter().flatten().any(|level| level != "logical") {
+        return Some(format!(
+            "group {group} lacks wal_level = logical, so they would send nothing until `reeve group restart {group}`"
+        ));
+    }
+    let target = if group.is_empty() { "the target group" } else { group };
+    (levels.is_empty() || levels.contains(&None))
+        .then(|| format!("whether {target} needs a restart for wal_level = logical was not checked"))
+}
+
+/// For each member, the level that it runs with, if its agent reports it.
+async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>>, Failure> {
+    let request = session.ask(v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() });
+    let response = session.api()?.groups().get_group_config(request).await?;
+    let response = response.into_inner();
+    // In a group with streams, a member that still has a lower level reports it as pending.
+    let has_streams = response.config.is_some_and(|config| config.logical_wal);
+    let level = |member: v1::MemberConfig| {
+        let mut settings = member.status?.settings.into_iter();
+        let reported = settings.find(|setting| setting.name == "wal_level");
+        let reported = reported.map(|setting| setting.running);
+        reported.or_else(|| has_streams.then(|| "logical".to_owned()))
+    };
+    Ok(response.members.into_iter().map(level).collect())
+}
+
+fn clause(streams: &[&v1::Stream], what: &str) -> Option<String> {
+    let named: Vec<&str> = streams.iter().take(NAMED_MAX).map(|stream| stream.id.as_str()).collect();
+    let named = named.join(", ");
+    Some(match streams.len() {
+        0 => return None,
+        1 => format!("change stream {named} {what}"),
+        2..=NAMED_MAX => format!("change streams {named} {what}"),
+        all => format!("change streams {named} and {} more {what}", all - NAMED_MAX),
+    })
+}

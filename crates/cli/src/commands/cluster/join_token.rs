@@ -1,0 +1,145 @@
+//! `reeve cluster join-token`: creates a single-use token that is exchanged for a first certificate.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::Failure;
+use crate::files;
+use crate::output::{Page, Show, time};
+use crate::session::{Session, duration};
+
+/// Create a single-use join token for a node, an agent, a service or a person
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve cluster join-token --role node --out n2.token\n  reeve cluster join-token --role agent --name vn-1 --region vn --out vn-1.token\n  reeve cluster join-token --role agent --name vn-2 --region vn --group vn-1 --out vn-2.token\n  reeve cluster join-token --role service --name kiosk --tenant cho-ray --out kiosk.token\n  reeve cluster join-token --role auditor --name vera --ttl 1h --out vera.token"
+)]
+pub struct JoinToken {
+    /// The role of the new identity
+    #[arg(long, value_enum)]
+    role: Role,
+    /// Its name; nodes are numbered automatically
+    #[arg(long, required_if_eq_any([("role", "agent"), ("role", "service"), ("role", "operator"), ("role", "auditor"), ("role", "admin")]))]
+    name: Option<String>,
+    /// For agents: the region of its PostgreSQL server
+    #[arg(long, required_if_eq("role", "agent"), value_name = "REGION")]
+    region: Option<String>,
+    /// For agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    /// For agents: a provider runs the group's PostgreSQL. Naming an existing group adds a spare agent to it
+    #[arg(long)]
+    external: bool,
+    /// For services: the tenants it may access; all by default
+    #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
+    tenant: Vec<String>,
+    /// How long the token is valid; at most 24h
+    #[arg(long, value_parser = duration, default_value = "10m", value_name = "TIME")]
+    ttl: Duration,
+    /// File to write, readable only by its owner; standard output by default
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Role {
+    Node,
+    Agent,
+    Service,
+    Operator,
+    Auditor,
+    Admin,
+}
+
+impl From<Role> for v1::Role {
+    fn from(role: Role) -> v1::Role {
+        match role {
+            Role::Node => v1::Role::Node,
+            Role::Agent => v1::Role::Agent,
+            Role::Service => v1::Role::Service,
+            Role::Operator => v1::Role::Operator,
+            Role::Auditor => v1::Role::Auditor,
+            Role::Admin => v1::Role::Admin,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct JoinTokenResult {
+    /// Left out when it went to a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<PathBuf>,
+    expire_time: String,
+}
+
+impl Show for JoinTokenResult {
+    fn page(&self) -> Page {
+        match (&self.token, &self.file) {
+            (Some(token), _) => Page::from(token.as_str()),
+            (None, Some(file)) => file.display().to_string().into(),
+            (None, None) => Page::default(),
+        }
+    }
+}
+
+pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
+    if let Some(file) = &args.out {
+        let is_token =
+            |content: &[u8]| reeve_client::JoinToken::parse(String::from_utf8_lossy(content).trim()).is_ok();
+        files::ensure_replaceable(file, "a join token", is_token).map_err(|error| {
+            Failure::error(format!("{} was not written", file.display()), error.to_string())
+        })?;
+    }
+    let name = args.name.filter(|_| args.role != Role::Node).unwrap_or_default();
+    let group = args.group.clone().filter(|_| args.role == Role::Agent);
+    let request = v1::CreateJoinTokenRequest {
+        request_id: session.request_id(),
+        role: v1::Role::from(args.role).into(),
+        name,
+        region: args.region.unwrap_or_default(),
+        group: args.group.unwrap_or_default(),
+        tenants: args.tenant,
+        ttl: Some(prost_types::Duration {
+            seconds: i64::try_from(args.ttl.as_secs()).unwrap_or(i64::MAX),
+            nanos: 0,
+        }),
+        validate_only: args.trial.dry_run,
+        external: args.external,
+    };
+    let made = session.api()?.access().create_join_token(session.ask(request)).await?.into_inner();
+    let expire_time = time(made.expire_time);
+    if let Some(group) = group
+        && let Ok(Some(existing)) = crate::commands::group::get(&group, session).await
+    {
+        let role = match args.external {
+            true => "a spare for",
+            false => "a standby and clones all data of",
+        };
+        let primary = existing.primary;
+        session.say(&format!("group {group} exists, so the agent joins it as {role} {primary}"));
+    }
+    if args.trial.dry_run {
+        let would = format!("a token would be created, usable once until {expire_time}");
+        let minted = JoinTokenResult { token: None, file: None, expire_time };
+        return dry_run::tell(session, would, minted);
+    }
+    session.say(&format!("usable once, until {expire_time}"));
+    let token = match &args.out {
+        None => Some(made.token),
+        Some(file) => {
+            files::write_secret(file, format!("{}\n", made.token)).map_err(|error| {
+                Failure::error(format!("{} was not written", file.display()), error.to_string())
+            })?;
+            None
+        }
+    };
+    session.print(&JoinTokenResult { token, file: args.out, expire_time })
+}

@@ -1,0 +1,156 @@
+//! Fetches the member list from one node and then each node's own status, so that no leader is needed.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use reeve_client::{grpc::Api, v1};
+use tonic::Request;
+
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// A node that is well answers within milliseconds; nobody waits longer for one that is not.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same where it reads all that it knows.
+const READING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What every node said.
+pub struct ClusterView {
+    /// Of the best informed: the leader where there is one.
+    pub best: v1::GetClusterResponse,
+    pub answers: BTreeMap<u64, NodeResponse>,
+    pub now: SystemTime,
+    /// Certificates of people, services and agents. Only `cluster check` fetches them.
+    pub holders: Vec<super::check::expiry::Holder>,
+    /// Problems of groups. Only `cluster check` looks for them.
+    pub group_alarms: Vec<super::check::alarms::Alarm>,
+    pub key_alarms: Vec<super::check::alarms::Alarm>,
+}
+
+/// What one node said of itself, or why it did not.
+pub type NodeResponse = Result<v1::GetClusterResponse, String>;
+
+impl ClusterView {
+    pub async fn fetch(session: &Session) -> Result<ClusterView, Failure> {
+        ClusterView::taken(session, stale()).await
+    }
+
+    /// With the hash of what each node knows, so that they can be compared; it takes as long as reading all of it.
+    pub async fn fetch_detailed(session: &Session) -> Result<ClusterView, Failure> {
+        let request = v1::GetClusterRequest { with_state_hash: true, ..stale() };
+        ClusterView::taken(session, request).await
+    }
+
+    async fn taken(session: &Session, question: v1::GetClusterRequest) -> Result<ClusterView, Failure> {
+        let mut client = session.api()?.cluster();
+        let first = client.get_cluster(session.ask(stale())).await?.into_inner();
+        // `status --watch` can outlast a certificate, and `check` warns only of one that cannot be renewed.
+        if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
+            drop(session.renew().await);
+        }
+        let (_, credentials) = session.endpoints()?;
+        let calls = first.nodes.iter().map(async |node| {
+            let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
+                // Only a node that answers at all gets the time to read everything.
+                Ok(api) => match ask(&api, stale(), NODE_TIMEOUT).await {
+                    Ok(_) if question.with_state_hash => ask(&api, question, READING_TIMEOUT).await,
+                    answer => answer,
+                },
+                Err(error) => Err(error.to_string()),
+            };
+            // Somebody else may live at its address by now.
+            let is_other = |response: &v1::GetClusterResponse| own_id(response) != node.id;
+            let answer = match answer {
+                Ok(response) if is_other(&response) => {
+                    Err(format!("node {} answers at its address", own_id(&response)))
+                }
+                answer => answer,
+            };
+            (node.id, answer)
+        });
+        let answers: BTreeMap<u64, NodeResponse> = join_all(calls).await.into_iter().collect();
+        Ok(ClusterView::of(first, answers, SystemTime::now()))
+    }
+
+    pub fn of(
+        first: v1::GetClusterResponse,
+        answers: BTreeMap<u64, NodeResponse>,
+        now: SystemTime,
+    ) -> ClusterView {
+        let best = answers.values().flatten().max_by_key(|response| rank(response));
+        let best = match best {
+            Some(best) if rank(best) >= rank(&first) => best.clone(),
+            _ => first,
+        };
+        ClusterView {
+            best,
+            answers,
+            now,
+            holders: Vec::new(),
+            group_alarms: Vec::new(),
+            key_alarms: Vec::new(),
+        }
+    }
+
+    /// What a node said of itself.
+    pub fn response(&self, node: u64) -> Option<&v1::GetClusterResponse> {
+        self.answers.get(&node)?.as_ref().ok()
+    }
+
+    pub fn stats(&self, node: u64) -> Option<&v1::Vitals> {
+        self.response(node)?.vitals.as_ref()
+    }
+
+    /// The one that a quorum follows. A node goes on naming a leader that is gone: that one does not count.
+    pub fn leader(&self) -> Option<u64> {
+        let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
+        (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &v1::Node> {
+        self.best.nodes.iter().filter(|node| votes(node))
+    }
+
+    /// Entries that a node lacks, as the leader sees it, or as it says itself.
+    pub fn lag(&self, node: &v1::Node) -> Option<u64> {
+        let last = self.best.vitals.as_ref()?.last_index;
+        let own = || Some(self.stats(node.id)?.last_index);
+        let holds = match node.matched_index {
+            0 => own()?,
+            matched => matched,
+        };
+        Some(last.saturating_sub(holds))
+    }
+}
+
+pub fn votes(node: &v1::Node) -> bool {
+    matches!(node.role(), v1::node::Role::Leader | v1::node::Role::Follower)
+}
+
+fn own_id(response: &v1::GetClusterResponse) -> u64 {
+    response.freshness.as_ref().map_or(0, |freshness| freshness.node_id)
+}
+
+/// Who hears a quorum knows more than who does not, the leader most; a later term is later news.
+fn rank(response: &v1::GetClusterResponse) -> (bool, u64, bool) {
+    let hears = response.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
+    (hears, response.term, response.leader_id == own_id(response))
+}
+
+/// Also without a quorum: that is when it is asked for.
+pub fn stale() -> v1::GetClusterRequest {
+    let read = v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) };
+    v1::GetClusterRequest { read: Some(read), ..Default::default() }
+}
+
+async fn ask(api: &Api, question: v1::GetClusterRequest, timeout: Duration) -> NodeResponse {
+    let mut request = Request::new(question);
+    request.set_timeout(timeout);
+    let mut client = api.cluster();
+    match tokio::time::timeout(timeout, client.get_cluster(request)).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(status.message().to_owned()),
+        Err(_) => Err(format!("no answer within {} s", timeout.as_secs())),
+    }
+}

@@ -1,0 +1,51 @@
+//! Explains an unanswered call when the cause is a lost quorum.
+
+use std::time::Duration;
+
+use reeve_client::v1::ErrorReason;
+
+use super::node_status::{self, ClusterView};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+/// With every node down there is nothing to learn, and the command has waited already.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A node without a leader holds a call until its deadline, so the caller sees only a timeout. This asks each node
+/// for its own view, and reports `NO_LEADER` with the nodes that are down.
+pub async fn explain(failure: Failure, session: &Session) -> Failure {
+    let is_unanswered =
+        failure.exit == Exit::Unavailable && matches!(failure.reason, None | Some(ErrorReason::NoLeader));
+    if !is_unanswered {
+        return failure;
+    }
+    let Some(picture) = picture(session).await.filter(|picture| picture.leader().is_none()) else {
+        return failure;
+    };
+    let down = picture.voters().filter(|node| picture.response(node.id).is_none());
+    let down: Vec<String> = down.map(|node| format!("node {} ({})", node.id, node.api_address)).collect();
+    let (why, fix) = match down.len() {
+        0 => (
+            "all nodes answer, but none is in contact with a majority".to_owned(),
+            "check the network between the nodes; `reeve cluster status` shows what each one sees",
+        ),
+        count => (
+            format!("{count} of {} nodes do not answer: {}", picture.voters().count(), down.join(", ")),
+            "start those nodes; `reeve cluster status` shows them",
+        ),
+    };
+    let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
+    explained.reason = Some(ErrorReason::NoLeader);
+    // A failure that says what was not done keeps saying so.
+    match failure.what.starts_with("no registry node") {
+        true => explained,
+        false => explained.doing(failure.what),
+    }
+}
+
+async fn picture(session: &Session) -> Option<ClusterView> {
+    let mut probe = tonic::Request::new(node_status::stale());
+    probe.set_timeout(PROBE_TIMEOUT);
+    session.api().ok()?.cluster().get_cluster(probe).await.ok()?;
+    ClusterView::fetch(session).await.ok()
+}

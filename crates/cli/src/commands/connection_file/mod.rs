@@ -1,0 +1,130 @@
+//! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs without a client.
+//!
+//! A file holds each tenant's address and login. With `--watch` it is kept up to date. `reeve pool` does the same for
+//! a PgBouncer of its own.
+//!
+//! ```text
+//! watch ─► TenantCatalog ──────┐
+//! GetCredential ─► Passwords ──┴─► FileFormat ─► atomic write ─► --then ─► acknowledgement
+//! ```
+//! Tenants that are not serving are left out on purpose, so that connections to them fail.
+
+mod catalog;
+mod hba;
+mod passwords;
+pub(crate) mod pgbouncer_ini;
+mod reload_hook;
+mod service_file;
+pub(crate) mod writer;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+
+use crate::failure::Failure;
+use crate::session::{self, Session};
+
+const SERVICE_HELP: &str = "Examples:
+  reeve service-file pg_service.conf
+  reeve service-file ~/.reeve_service.conf --watch
+  reeve service-file pg_service.conf --tenant cho-ray --tenant bach-mai --watch
+
+Writes one service per tenant, named by its slug: set PGSERVICEFILE and run psql service=cho-ray.
+A file with entries that Reeve did not write is refused and left as it is.
+It holds passwords and is readable only by its owner. Needs a service identity:
+`reeve cluster enroll` with a token of --role service.";
+
+const PGBOUNCER_HELP: &str = "Examples:
+  reeve pgbouncer-ini /etc/pgbouncer/reeve.ini
+  reeve pgbouncer-ini reeve.ini --user ehr=cho-ray,bach-mai --user lab=cho-ray
+  reeve pgbouncer-ini reeve.ini --watch --then \"psql -h /run/postgresql -p 6432 -U pgbouncer pgbouncer -c RELOAD\"
+
+Writes one database per tenant, named by its slug. Put this in pgbouncer.ini, with %include as its last line:
+  [pgbouncer]
+  auth_type = hba
+  auth_hba_file = /etc/pgbouncer/reeve.ini.hba
+  auth_file = /etc/pgbouncer/userlist.txt
+  server_login_retry = 1
+  server_tls_sslmode = verify-full
+  server_tls_ca_file = /etc/pgbouncer/reeve.ini.crt
+  %include /etc/pgbouncer/reeve.ini
+FILE.hba limits each user to its tenants; with another auth_type, every user can open every tenant. You keep
+the users' passwords in auth_file, as plain text or SCRAM secrets. Run this as pgbouncer's user: the file holds
+passwords and is readable only by its owner; an existing file keeps its owner. Use RELOAD in --then: unlike a
+signal, it reports when pgbouncer cannot read the file. With session pooling, --drain must be longer than the
+longest session. Needs a service identity.";
+
+/// Write a service file for psql, psycopg and other libpq clients
+#[derive(Debug, Args)]
+#[command(after_help = SERVICE_HELP)]
+#[group(skip)]
+pub struct ServiceFile {
+    #[command(flatten)]
+    plan: ConfigFileArgs,
+}
+
+/// Write the tenants' database entries for pgbouncer
+#[derive(Debug, Args)]
+#[command(after_help = PGBOUNCER_HELP)]
+#[group(skip)]
+pub struct PgbouncerIni {
+    #[command(flatten)]
+    plan: ConfigFileArgs,
+    /// Let a user of auth_file open these tenants; 'NAME=*' for all. Without --user, each tenant is open to the user
+    /// named like its slug
+    #[arg(long = "user", value_name = "NAME=TENANTS", value_parser = hba::User::parse)]
+    users: Vec<hba::User>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ConfigFileArgs {
+    /// The file to write; the CA certificate is written to FILE.crt
+    pub file: PathBuf,
+    /// Only these tenants, by id or slug; by default all that the identity may see
+    #[arg(long = "tenant", value_name = "TENANT")]
+    pub tenants: Vec<String>,
+    /// The network that the addresses must be reachable from
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
+    pub network: String,
+    /// Keep the file up to date until Ctrl-C
+    #[arg(long)]
+    pub watch: bool,
+    /// Shell command to run after each change to the file
+    #[arg(long, requires = "watch", value_name = "COMMAND")]
+    pub then: Option<String>,
+    /// How long connections may keep using an old password after --then has succeeded, before this command reports
+    /// to the registry that it is no longer in use
+    #[arg(long, requires = "watch", default_value = "60s", value_parser = session::duration, value_name = "TIME")]
+    pub drain: Duration,
+}
+
+/// A tenant that serves, and the password of its role.
+struct ServingTenant<'a> {
+    resolution: &'a v1::Resolution,
+    write: &'a v1::Endpoint,
+    password: &'a str,
+}
+
+/// How a file is written: what begins it, and a tenant in it. Both are told where the CA is.
+#[derive(Clone, Copy)]
+pub(crate) struct FileFormat {
+    pub head: fn(&Path) -> String,
+    entry: fn(&ServingTenant<'_>, &Path) -> Result<String, UnsupportedValue>,
+    /// Whether an existing file holds only what this command writes.
+    is_ours: fn(&str) -> bool,
+}
+
+/// A value that the file's form cannot say.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("its {0} cannot be represented in this file format")]
+struct UnsupportedValue(&'static str);
+
+pub async fn service_file(file: ServiceFile, session: &Session) -> Result<(), Failure> {
+    writer::run(service_file::SHAPE, file.plan, None, session).await
+}
+
+pub async fn pgbouncer_ini(file: PgbouncerIni, session: &Session) -> Result<(), Failure> {
+    writer::run(pgbouncer_ini::SHAPE, file.plan, Some(file.users), session).await
+}

@@ -1,0 +1,478 @@
+//! Writes the file once, or after every change with `--watch`.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reeve_client::v1::watch_response::Event;
+use reeve_client::{
+    grpc::{AnsweredBy, Api},
+    v1,
+};
+use sha2::{Digest, Sha256};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Streaming};
+
+use super::catalog::{EventOutcome, TenantCatalog};
+use super::passwords::Passwords;
+use super::reload_hook::ReloadHook;
+use super::{ConfigFileArgs, FileFormat, ServingTenant, hba};
+use crate::commands::pool;
+use crate::failure::{Exit, Failure};
+use crate::files;
+use crate::session::Session;
+
+/// A stream that says nothing for so long is given up; bookmarks come every second.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
+/// A node that has not heard a quorum for so long is left for another one.
+const STALE_MAX: Duration = Duration::from_secs(10);
+/// Between two looks at what is to be done beside listening.
+const TICK: Duration = Duration::from_millis(500);
+/// Before what failed is tried again.
+const PAUSE: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(5);
+/// Looks at a whole list before it is written without those whose passwords have just changed.
+const LISTS_MAX: u32 = 10;
+/// How long the first version of the file waits for a tenant that is switching to another group.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The file, and what stands in it.
+pub(crate) struct ConfigWriter<'a> {
+    shape: FileFormat,
+    plan: ConfigFileArgs,
+    /// For pgbouncer, which also gets HBA rules.
+    users: Option<Vec<hba::User>>,
+    session: &'a Session,
+    api: Api,
+    roll: TenantCatalog,
+    passwords: Passwords,
+    then: ReloadHook,
+    /// Set if `reeve pool` reads the file.
+    pool: Option<pool::Link>,
+    ca: PathBuf,
+    text: Option<String>,
+    /// When what could not be had is asked for again.
+    retry: Option<Instant>,
+    lists: u32,
+    started: Instant,
+}
+
+pub(crate) async fn run(
+    shape: FileFormat,
+    mut plan: ConfigFileArgs,
+    users: Option<Vec<hba::User>>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let file = std::path::absolute(&plan.file);
+    plan.file = file.map_err(|error| cannot_write(&plan.file, &error))?;
+    refuse_foreign(shape, &plan.file, users.is_some())?;
+    let _only = plan.watch.then(|| lock(&plan.file)).transpose()?;
+    let (api, fresh) = session.lasting()?;
+    let instance = instance("file", &plan.file.to_string_lossy());
+    let mut writer = ConfigWriter::new(shape, plan, instance, api, session);
+    writer.users = users;
+    if !writer.plan.watch {
+        return writer.once().await;
+    }
+    let interrupted = interruption()?;
+    let fresh = tokio::spawn(fresh);
+    let ended = tokio::select! {
+        ended = writer.watch() => ended,
+        () = interrupted => Ok(()),
+    };
+    fresh.abort();
+    ended
+}
+
+/// Completes at Ctrl-C or SIGTERM.
+pub(crate) fn interruption() -> Result<impl Future<Output = ()>, Failure> {
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::error("could not install a signal handler", error.to_string()))
+    };
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+impl<'a> ConfigWriter<'a> {
+    pub fn new(
+        shape: FileFormat,
+        plan: ConfigFileArgs,
+        instance: String,
+        api: Api,
+        session: &'a Session,
+    ) -> ConfigWriter<'a> {
+        ConfigWriter {
+            shape,
+            users: None,
+            session,
+            api,
+            roll: TenantCatalog::default(),
+            passwords: Passwords::of(instance),
+            then: ReloadHook::of(plan.then.clone()),
+            pool: None,
+            ca: beside(&plan.file, ".crt"),
+            text: None,
+            retry: None,
+            lists: 0,
+            started: Instant::now(),
+            plan,
+        }
+    }
+
+    pub fn for_pool(mut self, link: pool::Link) -> ConfigWriter<'a> {
+        self.pool = Some(link);
+        self
+    }
+
+    /// Reports that the file is no longer used, so that rotations do not wait for it.
+    pub async fn release_passwords(&self) {
+        self.passwords.release(&self.api, self.session).await;
+    }
+
+    /// Lists, and writes what was listed.
+    async fn once(&mut self) -> Result<(), Failure> {
+        loop {
+            self.list().await?;
+            if let Some(tenant) = self.roll.awaited(&self.plan.tenants) {
+                if self.started.elapsed() > SWITCH_TIMEOUT {
+                    let what = format!("tenant {} is switching to another group", tenant.slug);
+                    return Err(Failure::new(Exit::Conflict, what, "the file is unchanged; try again"));
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+            let serving = self.roll.serving(&self.plan.tenants);
+            let granted = self.users.iter().flatten().flat_map(hba::User::tenants);
+            let named: Vec<String> = self.plan.tenants.iter().chain(granted).cloned().collect();
+            if let Some(name) = self.roll.missing(&named).first() {
+                let what = format!("there is no tenant {name}");
+                return Err(Failure::new(Exit::NotFound, what, "or this identity may not see it"));
+            }
+            if serving.is_empty() || serving.len() < self.plan.tenants.len() {
+                let network = match self.plan.network.as_str() {
+                    "" => "default",
+                    name => name,
+                };
+                let why = format!("each must be active, and have an address in network {network}");
+                return Err(Failure::new(Exit::Conflict, "some tenants are unavailable", why));
+            }
+            self.write().await?;
+            match self.retry {
+                None => return Ok(()),
+                Some(_) if self.lists > LISTS_MAX => return Err(silent()),
+                Some(_) => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// Reads a stream until the roll is whole.
+    async fn list(&mut self) -> Result<(), Failure> {
+        self.roll = TenantCatalog::default();
+        let (_, mut stream) = self.stream().await?;
+        loop {
+            let received = timeout(SILENCE_MAX, stream.message()).await;
+            let message = received.map_err(|_| silent())??;
+            match self.roll.take(message.ok_or_else(silent)?.event) {
+                EventOutcome::Changed => return Ok(()),
+                EventOutcome::Nothing => {}
+                EventOutcome::Again => return Err(silent()),
+            }
+        }
+    }
+
+    /// Follows for ever; ends when this identity may not, or the file cannot be written.
+    pub async fn watch(&mut self) -> Result<(), Failure> {
+        loop {
+            if let Err(failure) = self.follow().await {
+                if !matches!(failure.exit, Exit::Unavailable | Exit::NotFound | Exit::Conflict) {
+                    return Err(failure);
+                }
+                let message = format!("{failure}\n  the file is unchanged; retrying");
+                self.session.complain(&message);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn follow(&mut self) -> Result<(), Failure> {
+        let (node, mut stream) = self.stream().await?;
+        let (mut last_received, mut vouched) = (Instant::now(), Instant::now());
+        // What was heard before and not written is owed still.
+        let mut is_behind = self.roll.revision() > 0;
+        loop {
+            let now = Instant::now();
+            if is_behind || self.retry.is_some_and(|at| at <= now) {
+                self.write().await?;
+            }
+            self.poll_reload_hook().await?;
+            is_behind = false;
+            let event = match timeout(TICK, stream.message()).await {
+                Ok(Ok(Some(message))) => message.event,
+                // Another stream goes on where this one ended.
+                Ok(Ok(None)) => return Ok(()),
+                Ok(Err(status)) => {
+                    if status.code() == Code::Unavailable {
+                        self.leave(node, "it is unavailable");
+                    }
+                    return Ok(());
+                }
+                Err(_) if last_received.elapsed() > SILENCE_MAX => {
+                    self.leave(node, "it stopped responding");
+                    return Ok(());
+                }
+                Err(_) => continue,
+            };
+            last_received = Instant::now();
+            if let Some(Event::Bookmark(bookmark)) = &event {
+                let is_fresh = |freshness: &v1::Freshness| freshness.staleness.is_some() && !freshness.stale;
+                if bookmark.freshness.as_ref().is_some_and(is_fresh) {
+                    vouched = last_received;
+                } else if vouched.elapsed() > STALE_MAX && self.roll.revision() > 0 {
+                    self.leave(node, "it has been out of contact with a quorum for too long");
+                    return Ok(());
+                }
+            }
+            is_behind = match self.roll.take(event) {
+                EventOutcome::Changed => true,
+                EventOutcome::Nothing => false,
+                EventOutcome::Again => return Ok(()),
+            };
+        }
+    }
+
+    async fn stream(&mut self) -> Result<(Option<AnsweredBy>, Streaming<v1::WatchResponse>), Failure> {
+        let request = v1::WatchRequest {
+            after_revision: self.roll.revision(),
+            network: self.plan.network.clone(),
+            bookmark_interval: prost_types::Duration::try_from(BOOKMARK_EVERY).ok(),
+            external_ca_once: false,
+        };
+        let answer = self.api.resolver().watch(request).await?;
+        let node = answer.extensions().get::<AnsweredBy>().copied();
+        self.roll.begins();
+        Ok((node, answer.into_inner()))
+    }
+
+    /// Another node is asked next.
+    fn leave(&self, node: Option<AnsweredBy>, why: &str) {
+        if let Some(node) = node {
+            let addr = self.api.channel().addr(node);
+            self.session.say(&format!("switching away from node {addr}: {why}"));
+            self.api.channel().blame(node);
+        }
+    }
+
+    /// Writes the file when it says something else now.
+    async fn write(&mut self) -> Result<(), Failure> {
+        self.retry = None;
+        let is_first = self.text.is_none() && self.started.elapsed() <= SWITCH_TIMEOUT;
+        if is_first && self.roll.awaited(&self.plan.tenants).is_some() {
+            self.retry = Some(Instant::now() + PAUSE);
+            return Ok(());
+        }
+        self.lists += 1;
+        let serving = self.roll.serving(&self.plan.tenants);
+        if let Some(pool) = &self.pool {
+            // Before the passwords, which may take long.
+            pool.hold(&serving);
+        }
+        if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
+            if failure.exit == Exit::Auth {
+                let fix = "use a service identity: run `reeve cluster enroll` with a token of --role service";
+                return Err(failure.fix(fix));
+            }
+            self.retry = Some(Instant::now() + failure.pause.unwrap_or(RETRY));
+            self.session.complain(&failure.to_string());
+        }
+        let fitting: Vec<_> = serving.iter().filter_map(|of| self.passwords.fitting(of)).collect();
+        if fitting.len() < serving.len() {
+            // Its password is changing this moment, or this list is an old one.
+            self.retry.get_or_insert(Instant::now() + PAUSE);
+            if self.text.is_none() && self.lists <= LISTS_MAX {
+                return Ok(());
+            }
+        }
+        let mut text = (self.shape.head)(&self.ca);
+        let mut listed = Vec::new();
+        for (resolution, password) in fitting {
+            let Some(write) = &resolution.write else {
+                continue;
+            };
+            let open = ServingTenant { resolution, write, password };
+            match (self.shape.entry)(&open, &self.ca) {
+                Ok(entry) => {
+                    text.push_str(&entry);
+                    listed.push(resolution);
+                }
+                Err(odd) => self.session.complain(&format!("{} is left out: {odd}", resolution.slug)),
+            }
+        }
+        let authorities = authorities(&serving);
+        let has_new_roots =
+            !authorities.is_empty() && fs::read(&self.ca).is_ok_and(|pem| pem != authorities.as_bytes());
+        if self.text.is_none() {
+            for name in self.roll.missing(&self.plan.tenants) {
+                self.session.complain(&format!(
+                    "warning: there is no tenant {name}, or this identity may not see it"
+                ));
+            }
+        }
+        let has_changed = self.text.as_ref() != Some(&text) || has_new_roots;
+        if has_changed {
+            // It may have been edited since the start.
+            refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
+            // An empty one would verify nobody, and pgbouncer would not start with it.
+            if !authorities.is_empty() {
+                // The CA may change, so a certificate next to a file of ours is taken for ours.
+                let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
+                let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
+                files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
+                    .map_err(|error| cannot_write(&self.ca, &error))?;
+                put(&self.ca, &authorities)?;
+            }
+            if let Some(users) = &self.users {
+                put_rules(&self.plan.file, &hba::render(users, &listed))?;
+            }
+            put(&self.plan.file, &text)?;
+            self.text = Some(text);
+            self.then.owe(Instant::now());
+            let tenants = listed.len();
+            let noun = if tenants == 1 { "tenant" } else { "tenants" };
+            let message = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
+            self.session.say(&message);
+        }
+        if let Some(pool) = &self.pool {
+            pool.publish(&listed, has_changed);
+        }
+        self.passwords.written(&serving);
+        Ok(())
+    }
+
+    /// What follows a written file: the command, and when that has succeeded and the time is over, the acknowledgements.
+    async fn poll_reload_hook(&mut self) -> Result<(), Failure> {
+        if let Some(why) = self.then.poll(Instant::now()).await {
+            let message = format!(
+                "--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds"
+            );
+            self.session.complain(&message);
+        }
+        if self.then.is_settled() {
+            let is_current = |slug: &str| self.pool.as_ref().is_none_or(|pool| pool.is_current(slug));
+            self.passwords.settled(Instant::now() + self.plan.drain, is_current);
+        }
+        self.passwords.acknowledge(&self.api, self.session, Instant::now()).await
+    }
+}
+
+/// Fails if writing would destroy something that this command did not write.
+fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(), Failure> {
+    let rules = beside(file, ".hba");
+    let rules = has_rules.then_some((rules.as_path(), hba::is_ours as fn(&str) -> bool));
+    for (path, is_ours) in [(file, shape.is_ours)].into_iter().chain(rules) {
+        let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
+        files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| {
+            Failure {
+                // A watch waits for a conflict to be resolved.
+                exit: match error.kind() {
+                    std::io::ErrorKind::AlreadyExists => Exit::Conflict,
+                    _ => Exit::Error,
+                },
+                ..cannot_write(path, &error)
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Writes `FILE.hba`. A new one gets the owner of `FILE`, or pgbouncer could not read it.
+fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
+    let path = beside(file, ".hba");
+    let is_new = !path.exists();
+    put(&path, rules)?;
+    match fs::metadata(file) {
+        Ok(file) if is_new => {
+            chown(&path, Some(file.uid()), Some(file.gid())).map_err(|error| cannot_write(&path, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// One process keeps a file: what another one writes is not what this one has acknowledged.
+fn lock(file: &Path) -> Result<File, Failure> {
+    let path = beside(file, ".lock");
+    let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
+    let held = opened.map_err(|error| cannot_write(&path, &error))?;
+    match held.try_lock() {
+        Ok(()) => Ok(held),
+        Err(TryLockError::WouldBlock) => {
+            let what = format!("{} is in use", file.display());
+            Err(Failure::new(Exit::Conflict, what, "another process is keeping it up to date"))
+        }
+        Err(TryLockError::Error(error)) => Err(cannot_write(&path, &error)),
+    }
+}
+
+/// Every CA that signs a server of theirs.
+fn authorities(serving: &[&v1::Resolution]) -> String {
+    let mut all: Vec<&str> = serving.iter().map(|of| of.server_ca_pem.trim()).collect();
+    all.sort_unstable();
+    all.dedup();
+    all.iter().map(|pem| format!("{pem}\n")).collect()
+}
+
+/// Names a holder of passwords by its machine, and its file or address, so that a restart does not add another.
+pub(crate) fn instance(kind: &str, place: &str) -> String {
+    let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
+        .map(|path| fs::read_to_string(path).unwrap_or_default());
+    let hash = Sha256::digest(format!("{}\0{}\0{}", of[0].trim(), of[1].trim(), place));
+    format!("{kind}-{}", hex::encode(&hash[..8]))
+}
+
+fn beside(file: &Path, ending: &str) -> PathBuf {
+    let mut path = file.as_os_str().to_owned();
+    path.push(ending);
+    path.into()
+}
+
+fn put(file: &Path, text: &str) -> Result<(), Failure> {
+    files::write_secret(file, text).map_err(|error| cannot_write(file, &error))
+}
+
+fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
+    Failure::error(format!("{} could not be written", file.display()), error.to_string())
+}
+
+fn silent() -> Failure {
+    Failure::new(
+        Exit::Unavailable,
+        "the registry stopped responding",
+        "no node sent the complete list of tenants",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_the_same_holder_whoever_keeps_it_and_only_one_does() {
+        let name = instance("file", "/etc/reeve.ini");
+        assert_eq!(name, instance("file", "/etc/reeve.ini"));
+        assert_ne!(name, instance("file", "/etc/other.ini"));
+        assert!(name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("reeve.ini");
+        let held = lock(&file).unwrap();
+        assert_eq!(lock(&file).unwrap_err().exit, Exit::Conflict);
+        drop(held);
+        lock(&file).unwrap();
+    }
+}

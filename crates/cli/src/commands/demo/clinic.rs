@@ -1,0 +1,65 @@
+//! Starts a web service that serves each hospital by host name and keeps running through later stages.
+
+use std::sync::atomic::Ordering;
+
+use anyhow::{Result, ensure};
+use futures::future::try_join_all;
+use reeve_local::Clinic;
+
+use super::scenes::leader_kill::RequestStats;
+use super::{Demo, Hospital};
+
+/// Visits of each hospital before anything goes wrong.
+const VISITS: usize = 5;
+
+impl Demo {
+    pub(super) async fn clinic(&mut self) -> Result<()> {
+        let Some(program) = &self.program else {
+            return Ok(());
+        };
+        self.show.stage("One web service for all hospitals: each request's host name selects the database");
+        let clinic = Clinic::start(&self.fleet, program, &[]).await?;
+        try_join_all(self.hospitals.iter().map(async |hospital| {
+            for n in 0..VISITS {
+                visit(&clinic, hospital, n).await?;
+            }
+            anyhow::Ok(())
+        }))
+        .await?;
+        let message =
+            format!("{} via {} hosts, none mixed up", VISITS * self.hospitals.len(), self.hospitals.len());
+        self.show.row("visits through the web service", message);
+        let (status, answer) = clinic.ask("GET /visits", "nobody.example", None, "").await?;
+        ensure!(status == 404, "an unknown host got the response {status} {answer}");
+        self.show.row("an unknown host", "404");
+        self.clinic = Some(clinic);
+        Ok(())
+    }
+}
+
+/// Visits of one hospital until the storm is over; the first failure is told.
+pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &RequestStats) -> Result<()> {
+    let Some(clinic) = clinic else {
+        return Ok(());
+    };
+    for n in VISITS.. {
+        if seen.is_over.load(Ordering::Relaxed) {
+            break;
+        }
+        seen.request(visit(clinic, hospital, n)).await?;
+    }
+    Ok(())
+}
+
+/// Somebody comes, and is the latest whom this hospital, and no other one, has seen.
+async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
+    let number = format!("{}-W{n:05}", hospital.mark());
+    clinic.add_visit(&hospital.domain, &number).await?;
+    let (answering, latest) = clinic.visits(&hospital.domain).await?;
+    ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
+    // Others write meanwhile, past the web service; all of it bears this hospital's mark.
+    let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
+    ensure!(foreign.is_none(), "{} shows {foreign:?}", hospital.slug);
+    ensure!(latest.contains(&number), "{} has not seen {number}", hospital.slug);
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Removes what development fleets have created in a user's server, and reports what killed ones have left.
+
+use sqlx::PgConnection;
+
+use super::objects::Objects;
+use super::records::LockedRun;
+use super::server::UserServer;
+use crate::failure::Failure;
+
+const NAMES_SHOWN: usize = 5;
+
+/// `reeve dev --postgres URL --clean`. A persisted fleet whose folder is gone may only have been moved, so it is
+/// removed only with `force`.
+pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
+    let server = super::log_in(url).await?;
+    // A killed run's agent may still be running, and would create its objects again.
+    reeve_local::stop_orphans()?;
+    let mut session = server.connect().await?;
+    let abandoned = abandoned(&server, &mut session).await?;
+    if abandoned.is_empty() {
+        say!("nothing to remove: no ended run of `reeve dev` is known to have objects in {}", server.url);
+    }
+    let mut kept = Vec::new();
+    for (run, objects) in abandoned {
+        match run.run.persist.as_ref().filter(|_| !force) {
+            Some(dir) => kept.push(format!("the fleet that was in {} has {objects}", dir.display())),
+            None => remove_run(&server, run).await?,
+        }
+    }
+    if kept.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::usage("a persisted fleet was not removed", kept.join("; "));
+    Err(failure.fix("if its folder was moved, move it back; to delete its data, add --force"))
+}
+
+/// Drops a run's objects, and verifies that none is left.
+pub(super) async fn remove_run(server: &UserServer, run: LockedRun) -> Result<(), Failure> {
+    let removed = async { Objects::remove(&mut server.connect().await?, &run.run.cluster_id).await };
+    let removed = removed.await.map_err(|failure| {
+        let failure = failure
+            .doing(format!("the fleet's databases and roles were not all removed from {}", server.url));
+        let force = run.run.persist.as_ref().map_or("", |_| " --force");
+        failure.fix(format!("when the cause is fixed, run: {}{force}", command(&server.url.argument())))
+    })?;
+    say!("removed {removed} from {}, and verified that none is left", server.url);
+    Ok(run.forget()?)
+}
+
+pub(super) async fn report_abandoned(server: &UserServer, session: &mut PgConnection) -> Result<(), Failure> {
+    for (_, objects) in abandoned(server, session).await? {
+        say!("  warning: an earlier run left {objects} in this server: {}", some_of(&objects.names()));
+        say!("    To remove them: {}", command(&server.url.argument()));
+    }
+    Ok(())
+}
+
+pub(super) fn command(url: &str) -> String {
+    format!("reeve dev --postgres {url} --clean")
+}
+
+/// The first few names, and how many more there are.
+pub(super) fn some_of(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_SHOWN) {
+        Some((shown, more)) if !more.is_empty() => format!("{} and {} more", shown.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// The abandoned runs that have objects in this server. Those of other servers are only mentioned.
+async fn abandoned(
+    server: &UserServer,
+    session: &mut PgConnection,
+) -> Result<Vec<(LockedRun, Objects)>, Failure> {
+    let mut found = Vec::new();
+    for run in LockedRun::abandoned()? {
+        let objects = Objects::find(session, &run.run.cluster_id).await?;
+        if !objects.is_empty() {
+            found.push((run, objects));
+        } else if run.run.url == server.url.argument() {
+            run.forget()?;
+        } else {
+            say!("  note: an earlier run may have left databases and roles in another server (not checked)");
+            say!("    To remove them: {}", command(&run.run.url));
+            say!("    If that server is gone, delete {}", run.path().display());
+        }
+    }
+    Ok(found)
+}

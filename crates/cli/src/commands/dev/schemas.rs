@@ -1,0 +1,114 @@
+//! The schemas of `reeve dev` and `reeve demo`: the examples, and the user's own migration folders.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use reeve_client::v1::ErrorReason;
+use reeve_domain::values::Name;
+use reeve_local::{Builder, EXAMPLE_CHANNELS, Fleet};
+use reeve_schema::{Folder, Layout, Options};
+
+use crate::commands::schema::{PushOptions, layout_parser, push_folder};
+use crate::failure::Failure;
+
+/// The channel of a folder that was given without a name.
+const DEFAULT_CHANNEL: &str = "app";
+/// A fleet that an earlier release stored takes pushes only once it has raised its cluster version.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPGRADE_POLL: Duration = Duration::from_millis(200);
+
+/// A value of `--schema`.
+#[derive(Clone, Debug)]
+pub struct SchemaArg {
+    channel: String,
+    dir: PathBuf,
+}
+
+/// How to read the first `--schema`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct FolderArgs {
+    /// The layout of the first --schema, instead of the detected one
+    #[arg(long, requires = "schema", value_parser = layout_parser(), ignore_case = true)]
+    layout: Option<Layout>,
+    /// SQL to run once in each new tenant of the first --schema, a file or a folder
+    #[arg(long, requires = "schema", value_name = "PATH")]
+    seed: Option<PathBuf>,
+}
+
+/// A migration folder that has been read and checked.
+pub(crate) struct UserSchema {
+    pub channel: String,
+    folder: Folder,
+}
+
+impl UserSchema {
+    /// Pushes it as `reeve schema push` does.
+    pub(crate) async fn push(&self, fleet: &Fleet) -> Result<()> {
+        // In a persisted fleet, a migration that failed may have been corrected since. Applied ones are never replaced.
+        let options = PushOptions { replace: true, ..Default::default() };
+        let deadline = Instant::now() + UPGRADE_TIMEOUT;
+        loop {
+            let Err(failure) = push_folder(fleet.api(), &self.channel, &self.folder, &options).await else {
+                return Ok(());
+            };
+            if failure.reason != Some(ErrorReason::ClusterVersionTooLow) || Instant::now() > deadline {
+                bail!("{}", failure.doing(format!("schema {} was not pushed", self.channel)));
+            }
+            tokio::time::sleep(UPGRADE_POLL).await;
+        }
+    }
+}
+
+/// Parses `NAME=DIR` or `DIR`.
+pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
+    let named = text.split_once('=');
+    let named = named.filter(|(name, _)| !name.contains('/') && !Path::new(text).exists());
+    let (channel, dir) = named.unwrap_or((DEFAULT_CHANNEL, text));
+    Name::parse(channel).map_err(|error| format!("the name {channel:?} {error}"))?;
+    if dir.is_empty() {
+        return Err("it names no folder; write NAME=DIR or DIR".to_owned());
+    }
+    // make, and most shells after `NAME=`, leave a `~` as it is.
+    let dir = match (Path::new(dir).strip_prefix("~"), std::env::home_dir()) {
+        (Ok(below), Some(home)) => home.join(below),
+        _ => dir.into(),
+    };
+    Ok(SchemaArg { channel: channel.to_owned(), dir })
+}
+
+/// Reads every folder, so that a bad one fails before anything is started.
+pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSchema>, Failure> {
+    let mut options = Options { layout: first.layout, seed: first.seed.clone(), ..Options::default() };
+    let mut schemas: Vec<UserSchema> = Vec::new();
+    for SchemaArg { channel, dir } in args {
+        if schemas.iter().any(|schema| schema.channel == *channel) {
+            let failure = Failure::usage(format!("two schemas are named {channel}"), "");
+            return Err(failure.fix("give each its own name with --schema NAME=DIR"));
+        }
+        let folder = crate::commands::schema::read(dir, &std::mem::take(&mut options))?;
+        for warning in &folder.warnings {
+            say!("  warning: {warning}");
+        }
+        schemas.push(UserSchema { channel: channel.clone(), folder });
+    }
+    Ok(schemas)
+}
+
+/// Gives the agents the example folders in `dir`, or else the built-in ones.
+pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>) -> Result<Builder> {
+    let Some(dir) = dir else {
+        return Ok(builder.builtin_examples());
+    };
+    let present = EXAMPLE_CHANNELS.into_iter().filter(|channel| dir.join(channel).exists());
+    let present: Vec<&str> = present.collect();
+    ensure!(
+        !present.is_empty(),
+        "{} has no folder `ehr` or `ehr-broken`; for your own migrations, use --schema DIR",
+        dir.display()
+    );
+    for channel in present {
+        builder = builder.schema(channel, dir.join(channel));
+    }
+    Ok(builder)
+}

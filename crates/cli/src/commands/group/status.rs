@@ -1,0 +1,98 @@
+//! `reeve group get` and `reeve group history`: reads a group and its replication.
+
+use std::time::Duration;
+
+use reeve_client::v1::{self, read_level::Level};
+use tonic::Request;
+
+use super::views::Group;
+use super::views::disks::WithDisks;
+use super::views::replication::{GroupDetail, History, Replication};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+/// A node without a leader holds a call until its deadline. After this time, `group get` shows what it can without one.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request that does not wait long for a leader, unless `--timeout` says so.
+fn brief<T>(session: &Session, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(session.flags().timeout.unwrap_or(LEADER_TIMEOUT));
+    request
+}
+
+/// The group's replication, as the leader knows it.
+pub async fn replication(session: &Session, group: &str) -> Result<v1::ReplicationStatus, Failure> {
+    fetch(session, session.ask(request_for(group))).await
+}
+
+/// The same, without a long wait for a leader.
+pub async fn replication_now(session: &Session, group: &str) -> Result<v1::ReplicationStatus, Failure> {
+    fetch(session, brief(session, request_for(group))).await
+}
+
+fn request_for(group: &str) -> v1::GetReplicationRequest {
+    v1::GetReplicationRequest { group: group.to_owned() }
+}
+
+async fn fetch(
+    session: &Session,
+    request: Request<v1::GetReplicationRequest>,
+) -> Result<v1::ReplicationStatus, Failure> {
+    let answer = session.api()?.groups().get_replication(request).await?;
+    Ok(answer.into_inner().status.unwrap_or_default())
+}
+
+pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
+    let read = async |level| -> Result<Group, Failure> {
+        let request =
+            v1::GetGroupRequest { group: name.to_owned(), read: Some(v1::ReadLevel { level: Some(level) }) };
+        let answer = session.api()?.groups().get_group(brief(session, request)).await?;
+        Ok(answer.into_inner().group.unwrap_or_default().into())
+    };
+    let (group, replication) = match read(Level::Linearizable(Default::default())).await {
+        Ok(group) if group.external.is_some() => return session.print(&group),
+        // After a restore it may wait for a forgotten standby. An older registry does not know the call.
+        Ok(group) if group.members.len() < 2 => {
+            let status = replication_now(session, name).await.ok();
+            let waiting = status.filter(|status| !status.blocker.is_empty());
+            (group, waiting.as_ref().map(Replication::from))
+        }
+        Ok(group) => match replication_now(session, name).await {
+            Ok(status) => (group, Some(Replication::from(&status))),
+            Err(failure) => {
+                session.complain(&format!("warning: {}", failure.doing("roles and lag are not known")));
+                (group, None)
+            }
+        },
+        Err(failure) if failure.exit == Exit::Unavailable => {
+            let group = read(Level::Stale(Default::default())).await?;
+            session.complain(
+                "warning: the registry's leader does not answer, so this may be out of date; see `reeve cluster status`",
+            );
+            return session.print(&GroupDetail { group, replication: None });
+        }
+        Err(failure) => return Err(failure),
+    };
+    let usage = usage(session, name).await?;
+    session.print(&WithDisks::new(GroupDetail { group, replication }, usage))
+}
+
+/// Empty if the registry does not answer, or is too old to know it.
+async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageResponse, Failure> {
+    let request = v1::GetGroupUsageRequest { group: group.to_owned() };
+    match session.api()?.usage().get_group_usage(brief(session, request)).await {
+        Ok(answer) => Ok(answer.into_inner()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
+        Err(status) => {
+            let failure = Failure::from(status).doing("the disks were not checked");
+            session.complain(&format!("warning: {failure}"));
+            Ok(Default::default())
+        }
+    }
+}
+
+pub(super) async fn history(group: &str, session: &Session) -> Result<(), Failure> {
+    let history = replication(session, group).await?.history;
+    session.print(&History { promotions: history.into_iter().map(Into::into).collect() })
+}

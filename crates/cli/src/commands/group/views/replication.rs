@@ -1,0 +1,464 @@
+//! Output for a group's replication: roles, lag, failover settings and history.
+
+use reeve_client::v1::{self, MemberRole, ReplicationPhase};
+use reeve_domain::group::replication::{LEASE_MS, Lsn};
+use serde::Serialize;
+
+use super::{Group, Member};
+use crate::output::{
+    Page, Show, ago_ms, bytes, col, lines, pairs, plain, spare, table, time, to_the_second, took,
+};
+
+/// A group, with its replication if it has standbys and the registry's leader answered.
+#[derive(Debug, Serialize)]
+pub struct GroupDetail {
+    #[serde(flatten)]
+    pub group: Group,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Replication {
+    pub phase: String,
+    pub has_primary: bool,
+    pub next_primary: String,
+    pub durability: String,
+    pub synchronous_standbys: Vec<String>,
+    /// How many of those must flush a commit.
+    pub acks: u32,
+    pub can_fail_over: bool,
+    /// The length of the primary's lease that the group has chosen, and the length that an election waits for.
+    pub lease_ms: u64,
+    pub lease_in_force_ms: u64,
+    /// Why there is no primary, or no automatic failover. Empty while there are both.
+    pub problem: String,
+    pub paused_until: Option<String>,
+    pub pause_reason: String,
+    pub members: Vec<MemberReplication>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct MemberReplication {
+    pub name: String,
+    pub region: String,
+    pub role: String,
+    pub timeline: Option<u32>,
+    pub streaming: bool,
+    pub in_quorum: bool,
+    pub readable: bool,
+    pub unhealthy: bool,
+    /// WAL that it has not received. The three lags are `None` while no primary reports.
+    pub lag_bytes: Option<u64>,
+    pub replay_lag_bytes: Option<u64>,
+    pub replay_lag_ms: Option<u64>,
+    /// Measured against the primary's last report, however old that is.
+    #[serde(skip)]
+    last_lag_bytes: Option<u64>,
+    pub last_wal_ms: Option<u64>,
+    pub slot_lost: bool,
+    pub error: String,
+    pub diverged: Option<DivergedWal>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct DivergedWal {
+    pub path: String,
+    pub timeline: u32,
+    pub from_lsn: String,
+    pub bytes: u64,
+    /// `None`: they were not counted.
+    pub commits: Option<u64>,
+}
+
+impl From<&v1::ReplicationStatus> for Replication {
+    fn from(status: &v1::ReplicationStatus) -> Replication {
+        let quorum = status.quorum.clone().filter(|quorum| quorum.synchronous).unwrap_or_default();
+        let has_reference = status.members.iter().any(|m| m.role() == MemberRole::Primary);
+        let member = |member| MemberReplication::new(member, has_reference);
+        Replication {
+            phase: plain(status.phase().as_str_name(), "REPLICATION_PHASE_"),
+            has_primary: !matches!(status.phase(), ReplicationPhase::Electing | ReplicationPhase::Promoting),
+            next_primary: status.next_primary.clone(),
+            durability: plain(status.durability().as_str_name(), "DURABILITY_"),
+            synchronous_standbys: quorum.standbys,
+            acks: quorum.acks,
+            can_fail_over: status.can_fail_over,
+            lease_ms: or_default_lease(status.lease_ms),
+            lease_in_force_ms: or_default_lease(status.lease_in_force_ms),
+            problem: problem(status),
+            paused_until: status.paused_until.map(|until| time(Some(until))),
+            pause_reason: status.pause_reason.clone(),
+            members: status.members.iter().map(member).collect(),
+        }
+    }
+}
+
+/// A registry of release 0.1 sends none.
+fn or_default_lease(ms: u64) -> u64 {
+    if ms == 0 { LEASE_MS } else { ms }
+}
+
+fn problem(status: &v1::ReplicationStatus) -> String {
+    let has_quorum = status.quorum.as_ref().is_some_and(|quorum| !quorum.standbys.is_empty());
+    let why = match status.phase() {
+        _ if !status.blocker.is_empty() => &status.blocker,
+        ReplicationPhase::Electing | ReplicationPhase::Promoting => "a new primary is being chosen",
+        _ if status.can_fail_over => "",
+        ReplicationPhase::Switchover => "a switchover is under way",
+        _ if status.paused_until.is_some() => "automatic failover is paused",
+        _ if has_quorum => "the standbys are not known to have every acknowledged commit",
+        _ => "no standby in the primary's region has caught up",
+    };
+    why.to_owned()
+}
+
+impl MemberReplication {
+    /// `has_reference`: a primary reports the position that lags are measured against.
+    fn new(member: &v1::MemberReplication, has_reference: bool) -> MemberReplication {
+        MemberReplication {
+            name: member.name.clone(),
+            region: member.region.clone(),
+            role: match member.role() {
+                MemberRole::Unspecified => "unknown".to_owned(),
+                role => plain(role.as_str_name(), "MEMBER_ROLE_"),
+            },
+            timeline: Some(member.timeline).filter(|timeline| *timeline > 0),
+            streaming: member.streaming,
+            in_quorum: member.in_quorum,
+            readable: member.readable,
+            unhealthy: member.unhealthy,
+            lag_bytes: member.lag_bytes.filter(|_| has_reference),
+            replay_lag_bytes: member.replay_lag_bytes.filter(|_| has_reference),
+            replay_lag_ms: member.replay_lag.filter(|_| has_reference).map(ago_ms),
+            last_lag_bytes: member.lag_bytes,
+            last_wal_ms: member.last_wal.map(ago_ms),
+            slot_lost: member.slot_lost,
+            error: member.error.clone(),
+            diverged: member.diverged.as_ref().map(|wal| DivergedWal {
+                path: wal.path.clone(),
+                timeline: wal.timeline,
+                from_lsn: Lsn(wal.from_lsn).to_string(),
+                bytes: wal.bytes,
+                commits: wal.commits,
+            }),
+        }
+    }
+
+    fn state<'a>(&self, member: Option<&'a Member>) -> &'a str {
+        match self.role.as_str() {
+            "unknown" => "no report",
+            _ if self.slot_lost => "slot lost",
+            "primary" if self.unhealthy => "unhealthy",
+            "standby" if self.unhealthy => "fenced",
+            "standby" if self.streaming => "streaming",
+            "standby" => "not streaming",
+            _ => member.map_or("", |member| &member.state),
+        }
+    }
+
+    fn lag(&self, lag_bytes: Option<u64>) -> String {
+        match lag_bytes {
+            _ if self.role == "primary" => String::new(),
+            Some(lag) => bytes(lag),
+            None => "unknown".to_owned(),
+        }
+    }
+
+    /// A registry of release 0.1 knows only what a standby has received.
+    fn replay_lag(&self) -> String {
+        match (self.replay_lag_bytes, self.replay_lag_ms) {
+            (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
+            (Some(lag), None) => bytes(lag),
+            (None, _) => self.lag(self.lag_bytes),
+        }
+    }
+
+    fn notes(&self, group: &str) -> impl Iterator<Item = String> {
+        let name = &self.name;
+        let error = (!self.error.is_empty()).then(|| format!("{name}: {}", self.error));
+        let slot = self.slot_lost.then(|| {
+            format!("The primary has removed WAL that {name} needs. To clone it again, run: reeve group reinit {group} {name}")
+        });
+        let diverged = self.diverged.as_ref().map(|wal| {
+            let commits = match wal.commits {
+                Some(1) => "It holds 1 commit".to_owned(),
+                Some(commits) => format!("It holds {commits} commits"),
+                None => "It was not checked for commits".to_owned(),
+            };
+            format!(
+                "{name} had {} of WAL (timeline {}, from {}) that the new primary never received. {commits}, and is kept in {}\n\
+                 To dismiss this, run: reeve group dismiss-wal {group} {name}",
+                bytes(wal.bytes),
+                wal.timeline,
+                wal.from_lsn,
+                wal.path
+            )
+        });
+        [error, slot, diverged].into_iter().flatten()
+    }
+}
+
+impl Replication {
+    /// Whether the member that was last the primary no longer works as one.
+    pub fn lacks_primary(&self) -> bool {
+        !self.has_primary || self.members.iter().all(|member| member.role != "primary")
+    }
+
+    /// Whether a member is missing, and no standby has received WAL for a lease.
+    fn is_stuck(&self) -> bool {
+        let is_quiet = |member: &MemberReplication| member.last_wal_ms.is_none_or(|ms| ms >= LEASE_MS);
+        self.lacks_primary()
+            && self.members.iter().any(|member| member.role != "standby")
+            && self.members.iter().all(is_quiet)
+    }
+
+    /// What a person needs to judge a promotion: each standby's lag, and when it last received WAL.
+    pub fn candidates(&self, primary: &str) -> Page {
+        let row = |member: &MemberReplication| {
+            let last_wal = member.last_wal_ms.map(|ms| format!("{:.1} s ago", ms as f64 / 1000.0));
+            vec![
+                member.name.clone(),
+                member.region.clone(),
+                member.state(None).to_owned(),
+                member.lag(member.last_lag_bytes),
+                last_wal.unwrap_or_else(|| "unknown".to_owned()),
+            ]
+        };
+        let standbys = self.members.iter().filter(|member| member.name != primary);
+        table(["CANDIDATE", "REGION", "STATE", "LAG", "LAST WAL"].map(col), standbys.map(row))
+    }
+
+    fn members_page(&self, group: &Group) -> Page {
+        let row = |member: &MemberReplication| {
+            let known = group.members.iter().find(|known| known.name == member.name);
+            let address = known.and_then(|known| {
+                known.endpoints.iter().find(|e| e.network == "default").or(known.endpoints.first())
+            });
+            vec![
+                member.name.clone(),
+                member.role.clone(),
+                member.state(known).to_owned(),
+                member.timeline.map(|number| number.to_string()).unwrap_or_default(),
+                member.replay_lag(),
+                member.region.clone(),
+                address.map(ToString::to_string).unwrap_or_default(),
+                known.map(|known| known.postgres_version.clone()).unwrap_or_default(),
+                known.and_then(|known| known.last_seen_ms).map(|ms| format!("{ms} ms")).unwrap_or_default(),
+            ]
+        };
+        let columns = ["MEMBER", "ROLE", "STATE", "TIMELINE", "LAG", "REGION"].map(col);
+        let columns = columns.into_iter().chain(["ADDRESS", "POSTGRES", "SEEN"].map(spare));
+        table(columns, self.members.iter().map(row))
+    }
+
+    fn summary(&self, group: &Group) -> [(&'static str, String); 4] {
+        let primary = match self.next_primary.as_str() {
+            "" if self.has_primary => group.primary.clone(),
+            "" => format!("none (was {})", group.primary),
+            next if self.has_primary => format!("{}, switching over to {next}", group.primary),
+            next => format!("none (was {}), promoting {next}", group.primary),
+        };
+        let durability = match self.synchronous_standbys.join(", ").as_str() {
+            "" => format!("{}; commits wait for no standby", self.durability),
+            names => format!("{}; commits wait for {} of {names}", self.durability, self.acks),
+        };
+        let is_excluded =
+            |member: &Member| member.name == group.primary || group.policy.never_promotes(&member.name);
+        let failover = match self.problem.as_str() {
+            "" if self.lease_in_force_ms < LEASE_MS => {
+                format!("automatic, with a lease of {} s", self.lease_in_force_ms as f64 / 1e3)
+            }
+            "" => "automatic".to_owned(),
+            _ if !self.lacks_primary()
+                && group.members.len() > 1
+                && group.members.iter().all(is_excluded) =>
+            {
+                "off: no standby may be promoted".to_owned()
+            }
+            why => format!("not now: {why}"),
+        };
+        let paused = self.paused_until.as_ref();
+        let paused = paused.map(|until| format!("until {}: {}", to_the_second(until), self.pause_reason));
+        [
+            ("primary", primary),
+            ("durability", durability),
+            ("failover", failover),
+            ("paused", paused.unwrap_or_default()),
+        ]
+    }
+
+    fn notes(&self, group: &str) -> Vec<String> {
+        let mut notes: Vec<String> = self.members.iter().flat_map(|member| member.notes(group)).collect();
+        if self.paused_until.is_some() {
+            notes.push(format!("To turn automatic failover on again, run: reeve group resume {group}"));
+        } else if self.is_stuck() {
+            notes.push(format!(
+                "If the missing members cannot be brought back, see what a failover would lose: reeve group failover {group} --accept-data-loss"
+            ));
+        }
+        notes
+    }
+}
+
+impl Show for GroupDetail {
+    fn page(&self) -> Page {
+        let Some(replication) = self.replication.as_ref().filter(|_| self.group.external.is_none()) else {
+            return self.group.page();
+        };
+        let about = self
+            .group
+            .summary()
+            .into_iter()
+            .chain(replication.summary(&self.group))
+            .chain(self.group.policy.summary());
+        let page = pairs(about).and(replication.members_page(&self.group));
+        let page = page.and(self.group.policy.warnings(&self.group.name));
+        match replication.notes(&self.group.name) {
+            notes if notes.is_empty() => page,
+            notes => page.and(Page::sentences(notes.join("\n"))),
+        }
+    }
+}
+
+/// A group's promotions, newest first.
+#[derive(Debug, Serialize)]
+pub struct History {
+    pub promotions: Vec<Promotion>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Promotion {
+    pub epoch: u64,
+    pub cause: String,
+    pub from: String,
+    pub to: String,
+    pub lsn: String,
+    /// `None`: the promotion was abandoned.
+    pub timeline: Option<u32>,
+    pub began: String,
+    pub ended: String,
+    pub actor: String,
+    pub reason: String,
+    #[serde(skip)]
+    took: String,
+}
+
+impl From<v1::Promotion> for Promotion {
+    fn from(promotion: v1::Promotion) -> Promotion {
+        Promotion {
+            cause: plain(promotion.cause().as_str_name(), "CAUSE_"),
+            epoch: promotion.epoch,
+            from: promotion.from,
+            to: promotion.to,
+            lsn: Lsn(promotion.lsn).to_string(),
+            timeline: promotion.timeline,
+            began: time(promotion.began),
+            ended: time(promotion.ended),
+            actor: promotion.actor,
+            reason: promotion.reason,
+            took: took(promotion.began, promotion.ended),
+        }
+    }
+}
+
+impl Show for History {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.promotions)
+    }
+
+    fn page(&self) -> Page {
+        let row = |one: &Promotion| {
+            // Timelines begin at 1. A handover between an external group's agents has none.
+            let measured = |text: String| match one.timeline {
+                Some(0) => String::new(),
+                _ => text,
+            };
+            let timeline = one.timeline.map(|number| number.to_string());
+            vec![
+                to_the_second(&one.began),
+                one.epoch.to_string(),
+                one.cause.replace('_', " "),
+                one.from.clone(),
+                one.to.clone(),
+                measured(timeline.unwrap_or_else(|| "abandoned".to_owned())),
+                measured(one.lsn.clone()),
+                measured(one.took.clone()),
+                // The cluster's name is the same in every row.
+                one.actor.splitn(4, '/').last().unwrap_or_default().to_owned(),
+                one.reason.clone(),
+            ]
+        };
+        let columns =
+            ["TIME", "EPOCH", "CAUSE", "FROM", "TO", "TIMELINE", "LSN", "TOOK", "ACTOR", "REASON"].map(col);
+        table(columns, self.promotions.iter().map(row)).or("the primary has never changed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(name: &str, role: MemberRole) -> v1::MemberReplication {
+        v1::MemberReplication {
+            name: name.into(),
+            region: "vn".into(),
+            role: role.into(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_group_without_a_primary_says_why_and_what_to_do() {
+        let lost = v1::MemberReplication {
+            slot_lost: true,
+            timeline: 2,
+            lag_bytes: Some(2048),
+            replay_lag_bytes: Some(4096),
+            replay_lag: Some(prost_types::Duration { seconds: 95, nanos: 0 }),
+            last_wal: Some(prost_types::Duration { seconds: 90, nanos: 0 }),
+            error: "the disk is full".into(),
+            diverged: Some(v1::DivergedWal {
+                path: "/data/diverged".into(),
+                timeline: 1,
+                from_lsn: 0x1_0000_00A0,
+                bytes: 512,
+                commits: Some(2),
+            }),
+            ..member("b", MemberRole::Standby)
+        };
+        let status = v1::ReplicationStatus {
+            phase: ReplicationPhase::Electing.into(),
+            durability: v1::Durability::Strict.into(),
+            blocker: "acknowledged commits may exist only on c".into(),
+            members: vec![member("a", MemberRole::Stopped), lost, member("c", MemberRole::Unspecified)],
+            ..Default::default()
+        };
+        let group = v1::Group { name: "g".into(), primary: "a".into(), ..Default::default() };
+        let replication = Replication::from(&status);
+        let candidates = "\
+CANDIDATE  REGION  STATE      LAG      LAST WAL
+b          vn      slot lost  2.0 KiB  90.0 s ago
+c          vn      no report  unknown  unknown";
+        assert_eq!(replication.candidates("a").plain(), candidates);
+        let detail = GroupDetail { group: group.into(), replication: Some(replication) };
+        let text = detail.table();
+        for expected in [
+            "none (was a)",
+            "not now: acknowledged commits may exist only on c",
+            "b: the disk is full",
+            "reeve group reinit g b",
+            "slot lost  2         unknown",
+            "It holds 2 commits",
+            "reeve group dismiss-wal g b",
+            "b had 512 B of WAL (timeline 1, from 1/A0)",
+            "reeve group failover g --accept-data-loss",
+        ] {
+            assert!(text.contains(expected), "{expected}: {text}");
+        }
+
+        let mut status = status;
+        status.members[0] = member("a", MemberRole::Primary);
+        assert_eq!(Replication::from(&status).members[1].replay_lag(), "4.0 KiB, 95.0 s");
+    }
+}

@@ -1,0 +1,174 @@
+//! Waits until a group's agents have carried out a change.
+
+use std::time::Duration;
+
+use reeve_client::v1;
+
+use super::config::views::{GroupConfig, Member};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+const POLL: Duration = Duration::from_millis(200);
+/// After this time the command prints which agent it waits for.
+const NOTICE_AFTER: Duration = Duration::from_secs(5);
+/// A rewind or a clone can take much longer, and the change of primary has succeeded without it.
+const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The group's settings and their state now.
+pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
+    let request = v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() };
+    let answer = session.api()?.groups().get_group_config(session.ask(request)).await?.into_inner();
+    Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
+}
+
+/// Polls until no member `is_busy`. An agent that is too old to answer is not waited for. In a group with standbys, it
+/// prints `done` for each member that finishes.
+pub(super) async fn until_done(
+    session: &Session,
+    mut config: GroupConfig,
+    is_busy: fn(&Member) -> bool,
+    done: &str,
+) -> Result<GroupConfig, Failure> {
+    let group = config.group.clone();
+    let polling = async {
+        let mut notice_at = Some(tokio::time::Instant::now() + NOTICE_AFTER);
+        while let Some(member) = config.members.iter().find(|m| m.supported && is_busy(m)) {
+            if notice_at.take_if(|at| *at <= tokio::time::Instant::now()).is_some() {
+                let seen = member.last_seen_ms.map(|ms| format!("last seen {} s ago", ms / 1000));
+                let seen = seen.as_deref().unwrap_or("not connected");
+                session.say(&format!("waiting for agent {} ({seen})", member.name));
+            }
+            tokio::time::sleep(POLL).await;
+            match fetch(session, &group).await {
+                Ok(now) => {
+                    let was_busy = |name: &str| config.members.iter().any(|m| m.name == name && is_busy(m));
+                    let finished = now.members.iter().filter(|m| !is_busy(m) && was_busy(&m.name));
+                    for member in finished.filter(|_| now.members.len() > 1) {
+                        session.say(&format!("{} {done}", member.name));
+                    }
+                    config = now;
+                }
+                Err(failure) if failure.exit == Exit::Unavailable => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(config)
+    };
+    interruptible(session, &group, "config get", polling).await
+}
+
+/// Polls until `pending` names nothing that is left to wait for, and prints each new thing that it names.
+pub(super) async fn for_replication(
+    session: &Session,
+    group: &str,
+    mut status: v1::ReplicationStatus,
+    pending: impl Fn(&v1::ReplicationStatus) -> Option<String>,
+) -> Result<v1::ReplicationStatus, Failure> {
+    let polling = async {
+        let (mut printed, mut has_leader) = (String::new(), true);
+        while let Some(what) = pending(&status) {
+            let what = if has_leader { what } else { "the registry's leader".to_owned() };
+            if what != printed {
+                session.say(&format!("waiting for {what}"));
+                printed = what;
+            }
+            tokio::time::sleep(POLL).await;
+            match super::status::replication_now(session, group).await {
+                Ok(now) => (status, has_leader) = (now, true),
+                Err(failure) if failure.exit == Exit::Unavailable => has_leader = false,
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(status)
+    };
+    interruptible(session, group, "get", polling).await
+}
+
+/// Gives a former primary a moment to stream again, which the next switchover or failover needs. It cannot fail.
+pub(super) async fn for_rejoin(
+    session: &Session,
+    group: &str,
+    member: &str,
+    status: v1::ReplicationStatus,
+) -> v1::ReplicationStatus {
+    let pending = |status: &v1::ReplicationStatus| {
+        let acts = |m: &v1::MemberReplication| m.name == member && m.role() == v1::MemberRole::Primary;
+        match status.external {
+            true => (status.members.iter().any(acts)).then(|| format!("{member} to stop acting")),
+            false => is_rejoining(status, member).then(|| format!("{member} to stream from the new primary")),
+        }
+    };
+    let waiting = for_replication(session, group, status.clone(), pending);
+    match tokio::time::timeout(REJOIN_WAIT_MAX, waiting).await {
+        Ok(Ok(now)) => now,
+        _ => status,
+    }
+}
+
+fn is_rejoining(status: &v1::ReplicationStatus, name: &str) -> bool {
+    let mut members = status.members.iter();
+    let primary = members.clone().find(|member| member.role() == v1::MemberRole::Primary);
+    let (Some(primary), Some(member)) = (primary, members.find(|member| member.name == name)) else {
+        return false;
+    };
+    match member.role() {
+        v1::MemberRole::Unspecified | v1::MemberRole::Primary | v1::MemberRole::Cloning => false,
+        _ if member.region == primary.region => !(member.streaming && member.in_quorum),
+        _ => !member.streaming,
+    }
+}
+
+/// Ends the wait at `--timeout` or Ctrl-C. `verb` is the command that shows the result later.
+async fn interruptible<T>(
+    session: &Session,
+    group: &str,
+    verb: &str,
+    polling: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let stopped = |exit| {
+        let why = "the request is stored, and the agents carry it out as soon as they can";
+        Failure::new(exit, format!("stopped waiting for group {group}"), why)
+            .fix(format!("see the result with `reeve group {verb} {group}`"))
+    };
+    tokio::select! {
+        done = polling => done,
+        () = tokio::time::sleep(session.wait_timeout()) => Err(stopped(Exit::TimedOut)),
+        _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::MemberRole::{Cloning, Primary, Standby, Stopped, Unspecified};
+
+    use super::*;
+
+    #[test]
+    fn only_a_former_primary_that_is_on_its_way_back_is_waited_for() {
+        for (new, old, region, streaming, in_quorum, expected) in [
+            (Primary, Stopped, "vn", false, false, true),
+            (Primary, Standby, "vn", true, false, true),
+            (Primary, Standby, "vn", true, true, false),
+            (Primary, Standby, "eu", false, false, true),
+            (Primary, Standby, "eu", true, false, false),
+            (Primary, Unspecified, "vn", false, false, false),
+            (Primary, Cloning, "vn", false, false, false),
+            (Standby, Primary, "vn", false, false, false),
+            (Stopped, Standby, "vn", false, false, false),
+        ] {
+            let member = |name: &str, role: v1::MemberRole, region: &str| v1::MemberReplication {
+                name: name.to_owned(),
+                role: role as i32,
+                region: region.to_owned(),
+                streaming,
+                in_quorum,
+                ..Default::default()
+            };
+            let status = v1::ReplicationStatus {
+                members: vec![member("old", old, region), member("new", new, "vn")],
+                ..Default::default()
+            };
+            assert_eq!(is_rejoining(&status, "old"), expected, "{status:?}");
+        }
+    }
+}

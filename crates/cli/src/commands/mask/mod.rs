@@ -1,0 +1,213 @@
+//! `reeve mask`: drafts and checks masking rules. Also the options with which a copy or an export is masked.
+
+pub(crate) mod rules_file;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::commands::tenant::export;
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show};
+use crate::session::Session;
+use crate::transfer;
+
+/// Starts a line in which the agent names a column that only a load can check.
+const NOT_CHECKED: &str = "not checked: ";
+
+#[derive(Debug, Args)]
+pub struct Mask {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Draft masking rules from a tenant's columns
+    #[command(
+        after_help = "Examples:\n  reeve mask init cho-ray\n  reeve mask init cho-ray db/mask.toml\n\nIt reads no row. The draft comes directly from the tenant's database host."
+    )]
+    Init {
+        /// The tenant's id or slug
+        tenant: String,
+        /// A file that does not exist yet, or - for standard output
+        #[arg(default_value = "mask.toml")]
+        file: PathBuf,
+    },
+    /// List the columns that have no rule, and the rules that do not fit
+    #[command(
+        after_help = "Examples:\n  reeve mask check cho-ray mask.toml\n\nIt reads no row, and exits with 10 if it finds a problem."
+    )]
+    Check {
+        /// The tenant's id or slug
+        tenant: String,
+        /// The rules file
+        rules: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct MaskArgs {
+    /// Mask the rows by the rules in this file; `reeve mask init` drafts one
+    #[arg(long, value_name = "RULES")]
+    pub mask: Option<PathBuf>,
+    /// A file with a secret of 16 or more characters, to get the same masked values each time [default: a random key]
+    #[arg(long, value_name = "FILE", requires = "mask")]
+    mask_key_file: Option<PathBuf>,
+}
+
+impl MaskArgs {
+    /// The rules, and the key or an empty one.
+    pub fn read(&self) -> Result<Option<(v1::MaskRules, String)>, Failure> {
+        let Some(rules) = &self.mask else {
+            return Ok(None);
+        };
+        let key = self.mask_key_file.as_deref().map(read_key).transpose()?;
+        Ok(Some((rules_file::read(rules)?, key.unwrap_or_default())))
+    }
+}
+
+fn read_key(path: &Path) -> Result<String, Failure> {
+    let unusable = |why: String| {
+        Failure::usage(format!("the key in {} cannot be used", path.display()), why)
+            .fix("make one with `openssl rand -hex 32`")
+    };
+    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    match text.trim_start_matches('\u{feff}').trim() {
+        // An empty key in a request would mean a random one.
+        "" => Err(unusable("the file is empty".to_owned())),
+        key => Ok(key.to_owned()),
+    }
+}
+
+/// Warns of what the agent's lines call not checked, even with --quiet. Returns that, and the other lines.
+pub fn warn_of_unchecked<'a>(
+    session: &Session,
+    lines: impl Iterator<Item = &'a str>,
+) -> (Vec<String>, Vec<String>) {
+    let (mut unchecked, mut others) = (Vec::new(), Vec::new());
+    for line in lines.map(|line| line.replace(char::is_control, "?")) {
+        match line.strip_prefix(NOT_CHECKED) {
+            Some(what) => unchecked.push(what.to_owned()),
+            None => others.push(line),
+        }
+    }
+    if !unchecked.is_empty() {
+        session.complain(
+            "warning: a whole table, index or materialized view may fail to load if one masked value breaks a \
+             constraint or an expression, or fits no partition; try `pg_restore --exit-on-error` on a masked export",
+        );
+    }
+    for what in &unchecked {
+        session.complain(&format!("  {NOT_CHECKED}{what}"));
+    }
+    (unchecked, others)
+}
+
+/// Like any refusal, but says what it means that the registry lacks the call.
+pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
+    move |status| match status.code() {
+        tonic::Code::Unimplemented => too_old(what),
+        _ => Failure::from(status).doing(what),
+    }
+}
+
+pub(crate) fn too_old(what: impl Into<String>) -> Failure {
+    Failure::too_old(what, "this command")
+}
+
+#[derive(Serialize)]
+struct Drafted {
+    file: String,
+    tables: usize,
+    to_review: usize,
+}
+
+impl Show for Drafted {
+    fn page(&self) -> Page {
+        let Drafted { file, tables, to_review } = self;
+        format!("wrote {file} with rules for {tables} tables; read it before you use it, above all the {to_review} lines marked REVIEW").into()
+    }
+}
+
+#[derive(Serialize)]
+struct Checked {
+    problems: Vec<String>,
+    not_checked: Vec<String>,
+}
+
+impl Show for Checked {
+    fn page(&self) -> Page {
+        match self.problems.is_empty() {
+            true => "every column has a rule, and the tables' definitions show no problem; no row was read or loaded"
+                .to_owned(),
+            false => self.problems.join("\n"),
+        }
+        .into()
+    }
+}
+
+pub async fn run(mask: Mask, session: &Session) -> Result<(), Failure> {
+    match mask.verb {
+        Verb::Init { tenant, file } => init(&tenant, &file, session).await,
+        Verb::Check { tenant, rules } => check(&tenant, &rules, session).await,
+    }
+}
+
+async fn init(tenant: &str, path: &Path, session: &Session) -> Result<(), Failure> {
+    let not_drafted = "no rules were drafted";
+    let file = (path != Path::new("-")).then(|| export::create(path)).transpose();
+    let file = file.map_err(|failure| failure.doing(not_drafted))?;
+    let draft = ask_agent(session, tenant, None, not_drafted).await?;
+    let Some(mut file) = file else {
+        say!("{}", draft.trim_end());
+        return Ok(());
+    };
+    let cannot_write = |error: std::io::Error| {
+        Failure::error(format!("{} cannot be written", path.display()), error.to_string())
+    };
+    file.write_all(draft.as_bytes()).map_err(cannot_write)?;
+    file.persist_noclobber(path).map_err(|error| cannot_write(error.error))?;
+    session.print(&Drafted {
+        file: path.display().to_string(),
+        tables: draft.matches("\n[tables.").count(),
+        to_review: draft.matches("; REVIEW: ").count(),
+    })
+}
+
+async fn check(tenant: &str, path: &Path, session: &Session) -> Result<(), Failure> {
+    let rules = rules_file::read(path)?;
+    let text = ask_agent(session, tenant, Some(rules), "the rules were not checked").await?;
+    let (not_checked, problems) = warn_of_unchecked(session, text.lines());
+    let checked = Checked { problems, not_checked };
+    session.print(&checked)?;
+    if checked.problems.is_empty() {
+        return Ok(());
+    }
+    let failure =
+        Failure::new(Exit::Found, format!("the rules in {} do not fit {tenant}", path.display()), "");
+    Err(failure.fix(format!("`reeve mask init {tenant} -` prints a suggestion for each column")))
+}
+
+async fn ask_agent(
+    session: &Session,
+    tenant: &str,
+    rules: Option<v1::MaskRules>,
+    not_done: &str,
+) -> Result<String, Failure> {
+    let request = v1::DraftMaskRulesRequest {
+        request_id: session.request_id(),
+        tenant: tenant.to_owned(),
+        rules,
+        validate_only: false,
+    };
+    let response = session.api()?.masks().draft_mask_rules(session.ask(request)).await;
+    let operation = response.map_err(refused(not_done))?.into_inner().operation.unwrap_or_default();
+    let mut text = Vec::new();
+    let receive = async |agent| export::receive(session, agent, &mut text).await.map(drop);
+    transfer::run(session, &operation.id, receive).await?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}

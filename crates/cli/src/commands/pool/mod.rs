@@ -1,0 +1,159 @@
+//! `reeve pool`: runs PgBouncer, so that any driver reaches its tenants at one fixed address.
+//!
+//! ```text
+//! writer ── the tenants' file, then Routes ──► supervisor ── RELOAD, PAUSE, RESUME, KILL ──► PgBouncer
+//!    ▲─────── Applied: which tenants still have old connections ──┘
+//! ```
+
+mod admin;
+mod process;
+mod settings;
+mod supervisor;
+
+use std::env;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::process::Installation;
+pub(crate) use self::supervisor::Link;
+use self::supervisor::Supervisor;
+use crate::commands::cluster::enroll;
+use crate::commands::connection_file::writer::{self, ConfigWriter};
+use crate::commands::connection_file::{ConfigFileArgs, pgbouncer_ini};
+use crate::failure::Failure;
+use crate::files;
+use crate::session::Session;
+
+const HELP: &str = "Examples:
+  reeve pool --password-file pool.password
+  reeve pool --listen 127.0.0.1:7432 --tenant cho-ray --mode transaction --set default_pool_size=20
+
+Each tenant is a database that is named by its slug, as in jdbc:postgresql://127.0.0.1:6432/cho-ray.
+The address, user and password stay the same through failovers, moves and rotations.
+The user can open every tenant of the pool, so give each application its own pool.
+
+Needs pgbouncer 1.18 or later, and a service identity. Without --context or --cert, it reads the
+variables of the client packages: REEVE_NODES, REEVE_IDENTITY, REEVE_JOIN_TOKEN and the others.";
+
+/// Run PgBouncer, so that Java, Go, .NET and other drivers use a fixed local URL
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct Pool {
+    /// The address that the application connects to; a port alone means 127.0.0.1
+    #[arg(long, default_value = "127.0.0.1:6432", value_parser = listen_address, value_name = "ADDRESS")]
+    listen: SocketAddr,
+    /// The user that the application logs in as
+    #[arg(long, default_value = "app", value_name = "NAME")]
+    user: String,
+    /// The file with that user's password, which you choose [default: the value of REEVE_POOL_PASSWORD]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Only these tenants, by id or slug; by default all that the identity may see
+    #[arg(long = "tenant", value_delimiter = ',', value_name = "TENANTS")]
+    tenants: Vec<String>,
+    /// The network that this machine is in
+    #[arg(long, env = "REEVE_NETWORK", default_value = "", hide_default_value = true, value_name = "NAME")]
+    network: String,
+    /// How long a client keeps a server connection. With `transaction`, the connection's settings are lost, such as its isolation level
+    #[arg(long, value_enum, default_value = "session")]
+    mode: Mode,
+    /// A setting of pgbouncer.ini; repeat it for several
+    #[arg(long = "set", value_parser = settings::parse, value_name = "NAME=VALUE")]
+    settings: Vec<(String, String)>,
+    /// The pgbouncer program [default: the one on PATH or in /usr/sbin]
+    #[arg(long, value_name = "FILE")]
+    pgbouncer: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    Transaction,
+    Session,
+}
+
+pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
+    restart_without_libpq_variables()?;
+    let password = password(&args)?;
+    let installation = Installation::prepare(&args, &password)?;
+    // Operators send it to make PgBouncer reload, which the pool does by itself.
+    let _ignored = signal(SignalKind::hangup());
+    let interrupted = writer::interruption()?;
+    tokio::pin!(interrupted);
+    let from_environment = tokio::select! {
+        found = enroll::service_from_environment(session) => found?,
+        () = &mut interrupted => return Ok(()),
+    };
+    let session = from_environment.as_ref().unwrap_or(session);
+    let file = installation.write_empty_tenants_file(&session.endpoints()?.1.roots_pem())?;
+    if !args.listen.ip().is_loopback() && !args.settings.iter().any(|(name, _)| name == "client_tls_sslmode")
+    {
+        session.complain("warning: other machines connect without TLS; see PgBouncer's client_tls_sslmode");
+    }
+    let plan = ConfigFileArgs {
+        file,
+        tenants: args.tenants.iter().map(|name| name.to_lowercase()).collect(),
+        network: args.network.clone(),
+        watch: true,
+        then: None,
+        drain: Duration::ZERO,
+    };
+    let (api, renewal) = session.lasting()?;
+    let (mut supervisor, link) = Supervisor::new(&installation, session, installation.greeting(&args));
+    let instance = writer::instance(&format!("{}.pool", host_name()), &args.listen.to_string());
+    let mut writer = ConfigWriter::new(pgbouncer_ini::SHAPE, plan, instance, api, session).for_pool(link);
+    let renewal = tokio::spawn(renewal);
+    let ended = tokio::select! {
+        ended = writer.watch() => ended,
+        failure = supervisor.run() => Err(failure),
+        () = interrupted => Ok(()),
+    };
+    supervisor.stop().await;
+    writer.release_passwords().await;
+    renewal.abort();
+    ended
+}
+
+/// They are meant for the application, but sqlx would apply them to the admin console, and cannot unset them all.
+fn restart_without_libpq_variables() -> Result<(), Failure> {
+    let (libpq, others): (Vec<_>, Vec<_>) =
+        env::vars_os().partition(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));
+    if libpq.is_empty() {
+        return Ok(());
+    }
+    let error = match env::current_exe() {
+        Ok(program) => Command::new(program).args(env::args_os().skip(1)).env_clear().envs(others).exec(),
+        Err(error) => error,
+    };
+    Err(Failure::error("the pool did not start", error.to_string())
+        .fix("unset the variables that begin with PG"))
+}
+
+/// As much of it as the registry accepts in the name of a process.
+fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    name.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect()
+}
+
+fn password(args: &Pool) -> Result<String, Failure> {
+    if let Some(file) = &args.password_file {
+        return files::read_text(file);
+    }
+    enroll::variable("REEVE_POOL_PASSWORD").ok_or_else(|| {
+        Failure::usage("the pool has no password", "every process on this machine could open the tenants")
+            .fix("choose one, and give it in REEVE_POOL_PASSWORD or --password-file")
+    })
+}
+
+fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let address = match text.trim_start_matches(':').parse::<u16>() {
+        Ok(port) => Some(SocketAddr::from(([127, 0, 0, 1], port))),
+        Err(_) => text.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6)),
+    };
+    address.filter(|address| address.port() != 0).ok_or_else(|| "write a port, or HOST:PORT".to_owned())
+}

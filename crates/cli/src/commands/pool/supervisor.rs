@@ -1,0 +1,270 @@
+//! Keeps PgBouncer running, and makes it follow the tenants' file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_client::v1;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::admin::{Console, Target};
+use super::process::{Installation, Process};
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// Between checks while a tenant changes its primary.
+const BUSY_PERIOD: Duration = Duration::from_millis(200);
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// A query on a frozen host never ends, and would keep its place in the pool.
+const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A PgBouncer that cannot be updated for this long is stopped, so that it does not serve from old addresses.
+const FAILING_MAX: Duration = Duration::from_secs(30);
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same before the pause for a switch, which must begin before the source closes.
+const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
+const LOGINS_POLL: Duration = Duration::from_millis(10);
+
+/// What the tenants' file holds. Tenants are named by slug.
+#[derive(Clone, Default)]
+struct Routes {
+    /// Counts the versions of the file.
+    generation: u64,
+    targets: BTreeMap<String, Target>,
+    changing_primary: BTreeSet<String>,
+    /// Those of `changing_primary` that the switch of an online move holds.
+    switching: BTreeSet<String>,
+}
+
+/// What PgBouncer was last seen to use.
+#[derive(Default)]
+struct Applied {
+    generation: u64,
+    with_old_connections: Vec<String>,
+}
+
+/// The writer's side of the supervisor.
+pub(crate) struct Link {
+    routes: watch::Sender<Routes>,
+    applied: watch::Receiver<Applied>,
+}
+
+impl Link {
+    /// Reports the tenants that the file now lists.
+    pub fn publish(&self, listed: &[&v1::Resolution], has_file_changed: bool) {
+        let target = |tenant: &&v1::Resolution| {
+            let write = tenant.write.as_ref()?;
+            let target = Target {
+                host: write.host.clone(),
+                port: write.port,
+                database: tenant.database.clone(),
+                role: tenant.role.clone(),
+            };
+            Some((tenant.slug.clone(), target))
+        };
+        let changing = listed.iter().filter(|tenant| tenant.changing_primary);
+        self.routes.send_modify(|routes| {
+            routes.generation += u64::from(has_file_changed);
+            routes.targets = listed.iter().filter_map(target).collect();
+            routes.changing_primary = changing.map(|tenant| tenant.slug.clone()).collect();
+            routes.switching = switching(listed).collect();
+        });
+    }
+
+    /// Reports holds ahead of the file. Only `publish` ends them, when the file has the tenant's next address.
+    pub fn hold(&self, serving: &[&v1::Resolution]) {
+        self.routes.send_if_modified(|routes| {
+            let mut has_changed = false;
+            for slug in switching(serving).filter(|slug| routes.targets.contains_key(slug)) {
+                routes.changing_primary.insert(slug.clone());
+                has_changed |= routes.switching.insert(slug);
+            }
+            has_changed
+        });
+    }
+
+    /// Whether all of a tenant's connections were opened with what the file now holds.
+    pub fn is_current(&self, slug: &str) -> bool {
+        let applied = self.applied.borrow();
+        applied.generation == self.routes.borrow().generation
+            && !applied.with_old_connections.iter().any(|old| old == slug)
+    }
+}
+
+fn switching(tenants: &[&v1::Resolution]) -> impl Iterator<Item = String> {
+    let held = tenants.iter().filter(|tenant| tenant.switching);
+    held.map(|tenant| tenant.slug.clone())
+}
+
+pub(super) struct Supervisor<'a> {
+    installation: &'a Installation,
+    process: Option<Process>,
+    follower: Follower<'a>,
+}
+
+/// Applies the routes to one PgBouncer process after another.
+struct Follower<'a> {
+    session: &'a Session,
+    /// Shown when a process first works.
+    greeting: String,
+    has_worked: bool,
+    console: Console,
+    routes: watch::Receiver<Routes>,
+    applied: watch::Sender<Applied>,
+    loaded: Routes,
+    /// The tenants that have another primary, while connections to the former one remain.
+    moved: BTreeMap<String, Instant>,
+}
+
+impl<'a> Supervisor<'a> {
+    pub fn new(
+        installation: &'a Installation,
+        session: &'a Session,
+        greeting: String,
+    ) -> (Supervisor<'a>, Link) {
+        let (routes, applied) = (watch::Sender::default(), watch::Sender::default());
+        let link = Link { routes, applied: applied.subscribe() };
+        let follower = Follower {
+            session,
+            greeting,
+            has_worked: false,
+            console: Console::new(installation.listen, &installation.admin_password),
+            routes: link.routes.subscribe(),
+            applied,
+            loaded: Routes::default(),
+            moved: BTreeMap::new(),
+        };
+        (Supervisor { installation, process: None, follower }, link)
+    }
+
+    /// Restarts a PgBouncer that had worked, and returns when one never does.
+    pub async fn run(&mut self) -> Failure {
+        // The port opens only when the tenants are known, so that it can serve as a readiness probe.
+        let _ = self.follower.routes.changed().await;
+        loop {
+            // A new process reads the file itself. A reload would abort the logins of its first clients.
+            self.follower.loaded.generation = self.follower.routes.borrow().generation;
+            let why = match self.installation.start() {
+                Ok(process) => tokio::select! {
+                    exit = self.process.insert(process).exited() => match exit {
+                        Ok(status) => format!("it ended with {status}"),
+                        Err(error) => error.to_string(),
+                    },
+                    error = self.follower.run() => error.to_string(),
+                },
+                Err(error) => error.to_string(),
+            };
+            self.process = None;
+            if !std::mem::take(&mut self.follower.has_worked) {
+                return Failure::error("PgBouncer did not start", why).fix("see its messages above");
+            }
+            self.follower.session.complain(&format!("restarting PgBouncer: {why}"));
+            sleep(RESTART_PAUSE).await;
+        }
+    }
+
+    pub async fn stop(&mut self) {
+        if let Some(process) = self.process.take() {
+            process.stop().await;
+        }
+    }
+}
+
+impl Follower<'_> {
+    /// Returns the last error once PgBouncer has failed for `FAILING_MAX`.
+    async fn run(&mut self) -> anyhow::Error {
+        let mut failing_since = None;
+        loop {
+            let routes = self.routes.borrow_and_update().clone();
+            let period = match self.apply(routes).await {
+                Ok(period) => {
+                    failing_since = None;
+                    if !std::mem::replace(&mut self.has_worked, true) {
+                        self.session.say(&self.greeting);
+                    }
+                    period
+                }
+                Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > FAILING_MAX => {
+                    return error;
+                }
+                Err(_) => BUSY_PERIOD,
+            };
+            // Either way, it is time for the next check.
+            let _ = timeout(period, self.routes.changed()).await;
+        }
+    }
+
+    /// Pauses the tenants whose password rotates, and waits for their logins in progress. Newer PgBouncers abort those
+    /// at a reload, and then refuse queries as if the server were down.
+    async fn finish_logins(&mut self, routes: &Routes) -> Result<()> {
+        let mut rotating = self.console.databases().await?;
+        rotating.retain(|slug, loaded| {
+            routes.targets.get(slug).is_some_and(|new| new.role != loaded.target.role)
+        });
+        for slug in rotating.keys() {
+            self.console.pause(slug).await?;
+        }
+        self.wait_for_logins(LOGINS_TIMEOUT, |slug| rotating.contains_key(slug)).await
+    }
+
+    async fn wait_for_logins(&mut self, limit: Duration, is_meant: impl Fn(&String) -> bool) -> Result<()> {
+        let deadline = Instant::now() + limit;
+        while Instant::now() < deadline && self.console.with_logins().await?.iter().any(&is_meant) {
+            sleep(LOGINS_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Pauses the tenants whose hold has just begun. A pause aborts a login in progress, and PgBouncer then refuses
+    /// queries as if the server were down, so that login may finish first.
+    async fn pause_switching(&mut self, routes: &Routes) -> Result<()> {
+        for slug in &routes.switching {
+            if self.loaded.targets.contains_key(slug) && !self.loaded.switching.contains(slug) {
+                self.wait_for_logins(SWITCH_LOGINS_TIMEOUT, |other| other == slug).await?;
+                self.console.pause(slug).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how soon to check again.
+    async fn apply(&mut self, routes: Routes) -> Result<Duration> {
+        self.pause_switching(&routes).await?;
+        if routes.generation != self.loaded.generation {
+            self.finish_logins(&routes).await?;
+            self.console.reload().await?;
+        }
+        // Some versions answer RELOAD with success although they could not read the file.
+        let databases = self.console.databases().await?;
+        for (slug, target) in &routes.targets {
+            let is_loaded = databases.get(slug).is_some_and(|database| database.target == *target);
+            ensure!(is_loaded, "it has not loaded the tenant {slug}");
+            // After a switch, the source has ended its own connections.
+            let has_switched = self.loaded.switching.contains(slug);
+            let before = self.loaded.targets.get(slug).filter(|_| !has_switched);
+            if before.is_some_and(|before| (&before.host, before.port) != (&target.host, target.port)) {
+                self.moved.entry(slug.clone()).or_insert_with(Instant::now);
+            }
+        }
+        self.loaded = routes;
+        let with_old_connections = self.console.with_old_connections().await?;
+        self.moved.retain(|slug, _| with_old_connections.contains(slug));
+        for slug in self.loaded.targets.keys() {
+            let mut is_paused = databases[slug].is_paused;
+            if self.moved.get(slug).is_some_and(|at| at.elapsed() > FORMER_PRIMARY_TIMEOUT) {
+                self.session.say(&format!("{slug} still uses its former primary; closing its connections"));
+                self.console.command("KILL", slug).await?;
+                is_paused = true;
+            }
+            match (is_paused, self.loaded.changing_primary.contains(slug)) {
+                (false, true) => self.console.pause(slug).await?,
+                (true, false) => self.console.command("RESUME", slug).await?,
+                _ => {}
+            }
+        }
+        let is_idle = self.moved.is_empty() && self.loaded.changing_primary.is_empty();
+        self.applied.send_replace(Applied { generation: self.loaded.generation, with_old_connections });
+        Ok(if is_idle { IDLE_PERIOD } else { BUSY_PERIOD })
+    }
+}

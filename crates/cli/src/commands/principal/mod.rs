@@ -1,0 +1,197 @@
+//! `reeve principal` and `reeve whoami`: list, edit and revoke principals, and show the caller's permissions.
+
+mod views;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+
+use self::views::{CurrentPrincipal, Principal as Shown, Principals, Revoked};
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub struct Principal {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List the cluster's identities
+    #[command(after_help = "Examples:\n  reeve principal ls\n  reeve principal ls -o jsonl")]
+    Ls,
+    Edit(Edit),
+    Revoke(Revoke),
+    Reinstate(Reinstate),
+}
+
+/// Set a person's name and e-mail address
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve principal edit vera --name Vera --email vera@clinic.example\n\nIdentities that have had the same address cannot approve each other's requests.\nSingle sign-on sets both at each sign-in."
+)]
+struct Edit {
+    /// Its name, or its id as `reeve principal ls` shows it
+    principal: String,
+    /// The person's full name, in any script
+    #[arg(long = "name", value_name = "TEXT", required_unless_present = "email")]
+    display_name: Option<String>,
+    /// The address that the person has at the identity provider
+    #[arg(long, value_name = "ADDRESS")]
+    email: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Revoke an identity's access immediately
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams closed immediately, for all of its certificates.\nThe tokens that it created stay valid, and are listed. An admin can enroll it again."
+)]
+struct Revoke {
+    /// Its name (vera), kind and name (person/vera), e-mail address, or id as `reeve principal ls` shows it
+    principal: String,
+    /// The reason, in one line, for the audit log
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    /// The same name, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "PRINCIPAL")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Let a revoked person use single sign-on again
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve principal reinstate vera-3f9a1c2e\n\nEarlier sessions stay ended. An enrolled identity needs a new join token instead."
+)]
+struct Reinstate {
+    /// Its name, or its id as `reeve principal ls` shows it
+    principal: String,
+    /// The reason, in one line, for the audit log
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Show your identity, role and permissions
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve whoami\n  reeve whoami -o json")]
+pub struct WhoAmI {}
+
+pub async fn run(principal: Principal, session: &Session) -> Result<(), Failure> {
+    match principal.verb {
+        Verb::Ls => session.print(&list(session).await?),
+        Verb::Edit(args) => edit(args, session).await,
+        Verb::Revoke(args) => revoke(args, session).await,
+        Verb::Reinstate(args) => reinstate(args, session).await,
+    }
+}
+
+pub async fn whoami(session: &Session) -> Result<(), Failure> {
+    let request = session.ask(v1::WhoAmIRequest {});
+    let answer = session.api()?.access().who_am_i(request).await?.into_inner();
+    if answer.freshness.is_some_and(|freshness| freshness.stale) {
+        session.complain("the node that answered has no quorum, so your permissions may be out of date");
+    }
+    session.print(&CurrentPrincipal {
+        principal: Shown::from(answer.principal.unwrap_or_default()),
+        actions: answer.actions,
+    })
+}
+
+async fn list(session: &Session) -> Result<Principals, Failure> {
+    let mut principals = Vec::new();
+    let mut page_token = String::new();
+    loop {
+        let request = v1::ListPrincipalsRequest { page_size: 1000, page_token, ..Default::default() };
+        let answer = session.api()?.access().list_principals(session.ask(request)).await?.into_inner();
+        principals.extend(answer.principals.into_iter().map(Shown::from));
+        page_token = answer.next_page_token;
+        if page_token.is_empty() {
+            let freshness = Freshness::of(answer.freshness);
+            return Ok(Principals { principals, freshness });
+        }
+    }
+}
+
+/// The id of the one principal that a name stands for.
+async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
+    if name.contains(':') {
+        return Ok(name.to_owned());
+    }
+    let ending = format!("/{name}");
+    let mut found = list(session).await?.principals;
+    // People may choose their own names, so an id counts first.
+    let (is_id, lower) = (found.iter().any(|one| one.id.ends_with(&ending)), name.to_lowercase());
+    found.retain(|one| match is_id {
+        true => one.id.ends_with(&ending),
+        false => !name.is_empty() && (one.email == lower || one.display_name.to_lowercase() == lower),
+    });
+    let mut ids: Vec<String> = found.into_iter().map(|one| one.id).collect();
+    match ids.len() {
+        1 => Ok(ids.remove(0)),
+        0 => {
+            let message = format!("no principal {name}");
+            Err(reeve_proto::error::status(v1::ErrorReason::PrincipalNotFound, message, &[]).into())
+        }
+        _ => Err(Failure::usage("the name is ambiguous", ids.join(", ")).fix("give one of these ids")),
+    }
+}
+
+async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
+    let name = args.principal;
+    let id = id_of(&name, session).await;
+    let id = id.map_err(|failure| failure.doing(format!("{name} was not revoked")))?;
+    let stake = Confirmation {
+        expected: &name,
+        stays: format!("{id} was not revoked"),
+        warning: format!("{id} would lose access immediately"),
+    };
+    let confirm = confirmed(args.confirm, &stake, args.trial)?;
+    let request = v1::RevokePrincipalRequest {
+        request_id: session.request_id(),
+        principal_id: id.clone(),
+        reason: args.reason,
+        confirm: if confirm == name { id.clone() } else { confirm },
+        validate_only: args.trial.dry_run,
+    };
+    let answer = session.api()?.access().revoke_principal(session.ask(request)).await;
+    let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
+    let would = format!("{id} would lose access immediately");
+    args.trial.print(session, would, Revoked::from(answer.into_inner()))
+}
+
+async fn edit(args: Edit, session: &Session) -> Result<(), Failure> {
+    let id = id_of(&args.principal, session).await?;
+    let would = format!("{id} would be changed");
+    let request = session.ask(v1::UpdatePersonRequest {
+        request_id: session.request_id(),
+        principal_id: id,
+        display_name: args.display_name.unwrap_or_default(),
+        email: args.email.unwrap_or_default(),
+        validate_only: args.trial.dry_run,
+    });
+    let answer = session.api()?.identities().update_person(request).await?;
+    let principal = answer.into_inner().principal.unwrap_or_default();
+    args.trial.print(session, would, Shown::from(principal))
+}
+
+async fn reinstate(args: Reinstate, session: &Session) -> Result<(), Failure> {
+    let id = id_of(&args.principal, session).await?;
+    let would = format!("{id} could sign in again");
+    let request = session.ask(v1::ReinstatePersonRequest {
+        request_id: session.request_id(),
+        principal_id: id,
+        reason: args.reason,
+        validate_only: args.trial.dry_run,
+    });
+    let answer = session.api()?.identities().reinstate_person(request).await?;
+    let principal = answer.into_inner().principal.unwrap_or_default();
+    args.trial.print(session, would, Shown::from(principal))
+}

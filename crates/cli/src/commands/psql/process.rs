@@ -1,0 +1,91 @@
+//! Starts psql with the connection settings in its environment, where other users cannot read the password.
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::connect::login::Login;
+use crate::connect::servers::CONNECT_TIMEOUT_S;
+use crate::failure::Failure;
+
+/// The `PG*` variables that psql inherits. All others are removed, including those of future libpq versions, because they
+/// could choose another server or weaken TLS.
+const INHERITED: [&str; 9] = [
+    "PGAPPNAME",
+    "PGCLIENTENCODING",
+    "PGCONNECT_TIMEOUT",
+    "PGDATESTYLE",
+    "PGLOCALEDIR",
+    "PGOPTIONS",
+    "PGTZ",
+    "PG_COLOR",
+    "PG_COLORS",
+];
+
+/// Replaces this process, so that the terminal, signals and exit code are psql's own.
+pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
+    not_started(command(login, arguments).exec())
+}
+
+/// Waits for psql, and returns its exit code. This process outlives the signals that end psql, to release the login.
+pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Failure> {
+    // The terminal sends Ctrl-C to psql too, which only cancels its statement.
+    let _interrupt = signal(SignalKind::interrupt()).map_err(not_started)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(not_started)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(not_started)?;
+    let mut psql = tokio::process::Command::from(command(login, arguments));
+    let mut psql = psql.spawn().map_err(not_started)?;
+    let status = loop {
+        let received = tokio::select! {
+            status = psql.wait() => break status.map_err(not_started)?,
+            _ = terminate.recv() => Signal::TERM,
+            _ = hangup.recv() => Signal::HUP,
+        };
+        if let Some(pid) = psql.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+            // It may have exited meanwhile.
+            let _ = kill_process(pid, received);
+        }
+    };
+    Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()))
+}
+
+fn command(login: &Login, arguments: &[OsString]) -> Command {
+    let mut psql = Command::new("psql");
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"PG") && !INHERITED.iter().any(|kept| name == *kept) {
+            psql.env_remove(name);
+        }
+    }
+    let (hosts, ports): (Vec<&str>, Vec<String>) =
+        (login.servers.iter()).map(|(host, port)| (host.as_str(), port.to_string())).unzip();
+    psql.args(arguments)
+        .env("PGHOST", hosts.join(","))
+        .env("PGPORT", ports.join(","))
+        .env("PGDATABASE", &login.database)
+        .env("PGUSER", &login.user)
+        .env("PGPASSWORD", login.password.as_str())
+        .env("PGSSLMODE", "verify-full")
+        .env("PGSSLROOTCERT", &login.ca_file)
+        // libpq would prefer GSSAPI encryption to TLS, whatever sslmode says.
+        .env("PGGSSENCMODE", "disable");
+    if hosts.len() > 1 {
+        psql.env("PGTARGETSESSIONATTRS", "read-write");
+        if std::env::var_os("PGCONNECT_TIMEOUT").is_none() {
+            psql.env("PGCONNECT_TIMEOUT", CONNECT_TIMEOUT_S);
+        }
+    }
+    psql
+}
+
+fn not_started(error: io::Error) -> Failure {
+    match error.kind() {
+        ErrorKind::NotFound => Failure::error("psql was not found", "no folder in PATH has it").fix(
+            "install PostgreSQL's client (Debian: postgresql-client), or give another client the output of `reeve url`",
+        ),
+        _ => Failure::error("psql could not be started", error.to_string()),
+    }
+}

@@ -1,0 +1,168 @@
+//! `reeve query`: runs one statement in many tenants' databases, each with a short read-only login of its own.
+//!
+//! Rows go from PostgreSQL to this process, and never through the registry or an agent.
+
+mod declared;
+mod execute;
+mod results;
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use futures::{StreamExt, stream};
+use reeve_client::v1::{self, tenant};
+use reeve_convert::time;
+
+use self::execute::Rows;
+use self::results::Results;
+use crate::connect::personal;
+use crate::failure::{Exit, Failure};
+use crate::output::format::OutputFormat;
+use crate::session::Session;
+
+const HELP: &str = "Examples:
+  reeve query --channel ehr 'SELECT count(*) FROM patients'
+  reeve query --region vn --label plan=gold 'SELECT max(admitted_at) FROM visits' -o json
+  reeve query --all --csv --reason 'monthly report' 'SELECT ward, count(*) FROM beds GROUP BY 1' > beds.csv
+
+A tenant must match every flag that selects. Each query is audited, without its constants.
+The exit code is 1 if any tenant failed; the rows of the others are printed all the same.";
+
+/// What a login needs in addition to the statement's time: to become ready, and to connect.
+const LOGIN_MARGIN: Duration = Duration::from_secs(90);
+const STATEMENT_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+
+/// Run one read-only statement in many tenants' databases
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(after_help = HELP, group(
+    ArgGroup::new("selection").args(["channel", "region", "label", "tenant", "all"]).required(true).multiple(true)
+))]
+pub struct Query {
+    /// One SQL statement
+    statement: String,
+    /// The tenants of this schema channel
+    #[arg(long)]
+    channel: Option<String>,
+    /// The tenants in this region
+    #[arg(long)]
+    region: Option<String>,
+    /// The tenants with this label; may be repeated
+    #[arg(long, value_parser = label, value_name = "KEY=VALUE")]
+    label: Vec<(String, String)>,
+    /// This tenant, by id or slug; may be repeated
+    #[arg(long)]
+    tenant: Vec<String>,
+    /// Every tenant that you may see
+    #[arg(long, conflicts_with_all = ["channel", "region", "label", "tenant"])]
+    all: bool,
+    /// Why you run it, for the audit log
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    /// How long it may run in one tenant; at most 1h
+    #[arg(long, default_value = "30s", value_parser = statement_timeout, value_name = "DURATION")]
+    statement_timeout: Duration,
+    /// How many tenants at once
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=32))]
+    jobs: u16,
+    /// A tenant that returns more rows fails
+    #[arg(long, default_value_t = 10_000, value_name = "ROWS")]
+    max_rows: usize,
+    /// Print CSV
+    #[arg(long)]
+    csv: bool,
+    /// The network that the addresses must be reachable from
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
+    network: String,
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write a label as KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+fn statement_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = crate::session::duration(text)?;
+    match (Duration::from_millis(1)..=STATEMENT_TIMEOUT_MAX).contains(&timeout) {
+        true => Ok(timeout),
+        false => Err("must be 1ms to 1h".to_owned()),
+    }
+}
+
+pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
+    if args.statement.trim().is_empty() {
+        return Err(Failure::usage("nothing was run", "the statement is empty"));
+    }
+    if args.csv && session.form() != OutputFormat::Table {
+        return Err(
+            Failure::usage("nothing was run", "--csv cannot be combined with -o").fix("omit one of them")
+        );
+    }
+    let tenants = select(&args, session).await?;
+    let mut results = Results::default();
+    let channels = tenants.iter().filter_map(|tenant| tenant.schema.as_ref());
+    let known =
+        crate::commands::schema::words_of(session, channels.map(|schema| &*schema.channel).collect()).await;
+    let declared = declared::text(&args.statement, &known);
+    let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant, &declared));
+    let mut outcomes = outcomes.buffered(args.jobs.into()).zip(stream::iter(&tenants));
+    while let Some((outcome, tenant)) = outcomes.next().await {
+        results.add(&tenant.slug, outcome);
+    }
+    match args.csv {
+        true => session.put(&results.csv()?).map(drop)?,
+        false => session.print(&results)?,
+    }
+    for failed in &results.failed {
+        session.complain(&format!("{}: {}", failed.tenant, results::printable(&failed.error)));
+    }
+    match results.failed.len() {
+        0 => Ok(()),
+        count => Err(Failure::error(
+            format!("the query failed for {count} of {} tenants", tenants.len()),
+            "their rows are not in the output",
+        )),
+    }
+}
+
+/// In the order of their slugs. A suspended tenant is selected, so that its absence from a result is reported.
+async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Failure> {
+    let region = args.region.as_deref().unwrap_or_default();
+    let (mut tenants, _) = crate::commands::tenant::list(session, region, tenant::State::Unspecified).await?;
+    let is_named = |tenant: &v1::Tenant, name: &String| tenant.slug == *name || tenant.id == *name;
+    tenants.retain(|tenant| {
+        let channel = tenant.schema.as_ref().map(|schema| &schema.channel);
+        let is_selected = args.channel.as_ref().is_none_or(|wanted| channel == Some(wanted))
+            && args.label.iter().all(|(key, value)| tenant.labels.get(key) == Some(value))
+            && (args.tenant.is_empty() || args.tenant.iter().any(|name| is_named(tenant, name)));
+        matches!(tenant.state(), tenant::State::Active | tenant::State::Suspended)
+            && (args.all || is_selected)
+    });
+    let missing = (args.tenant.iter()).find(|name| !tenants.iter().any(|tenant| is_named(tenant, name)));
+    if missing.is_some() || tenants.is_empty() {
+        let what =
+            format!("no tenant{} matches", missing.map_or_else(String::new, |name| format!(" {name}")));
+        return Err(
+            Failure::new(Exit::NotFound, what, "nothing was run").fix("`reeve tenant ls -o wide` lists them")
+        );
+    }
+    tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
+    Ok(tenants)
+}
+
+async fn query(args: &Query, session: &Session, tenant: &v1::Tenant, declared: &str) -> Result<Rows, String> {
+    let request = v1::CreateReadOnlyLoginRequest {
+        tenant: tenant.id.clone(),
+        reason: args.reason.clone(),
+        duration: Some(time::duration(args.statement_timeout + LOGIN_MARGIN)),
+        network: args.network.clone(),
+        statement: declared.to_owned(),
+    };
+    let personal = personal::read_only(session, request).await;
+    let personal = personal
+        .map_err(|failure| format!("{}; {}", failure.what, failure.why))
+        .map_err(|why| why.trim_end_matches("; ").to_owned())?;
+    let rows = execute::run(&personal.login, &args.statement, args.statement_timeout, args.max_rows).await;
+    personal.release(session).await;
+    rows
+}

@@ -1,0 +1,94 @@
+//! Runs a plan's moves one at a time, and records what happened to each.
+
+use futures::FutureExt;
+use reeve_client::v1::{self, operation::State};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::view::{Move, Outcome};
+use crate::args::moving::{MoveArgs, SwitchMode};
+use crate::commands::tenant;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome};
+
+/// Goes on after a move that was refused or undone. Stops after one that may still be running, or is stuck.
+pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session) -> Result<(), Failure> {
+    let mut interrupts = signal(SignalKind::interrupt())
+        .map_err(|error| Failure::error("cannot listen for Ctrl-C", error.to_string()))?;
+    let (total, mut failure) = (moves.len(), None);
+    for (index, step) in moves.iter_mut().enumerate() {
+        tokio::task::yield_now().await;
+        if interrupts.recv().now_or_never().is_some() {
+            failure = Some(Failure::new(Exit::Interrupted, "interrupted", ""));
+            break;
+        }
+        session.say(&format!(
+            "{} of {total}: {} from {} to {}",
+            index + 1,
+            step.slug,
+            step.from_group,
+            step.to_group
+        ));
+        let Err(failed) = move_one(step, options, session).await else {
+            continue;
+        };
+        step.error = match failed.why.as_str() {
+            "" => failed.what.clone(),
+            why => format!("{}: {why}", failed.what),
+        };
+        let failed = failed.doing(step.slug.clone());
+        if !matches!(step.outcome, Outcome::Refused | Outcome::Undone) {
+            failure = Some(failed);
+            break;
+        }
+        session.say(&format!(" {}", step.error));
+        failure.get_or_insert(failed);
+    }
+    let moved = moves.iter().filter(|step| step.outcome == Outcome::Moved).count();
+    failure.map_or(Ok(()), |failure| Err(failure.doing(format!("{moved} of {total} tenants were moved"))))
+}
+
+async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Result<(), Failure> {
+    let (tenant, _) = tenant::get(session, &step.tenant_id).await.inspect_err(|failure| {
+        if failure.exit == Exit::NotFound {
+            step.outcome = Outcome::Refused;
+        }
+    })?;
+    let group = tenant.placement.unwrap_or_default().group;
+    if group != step.from_group {
+        step.outcome = Outcome::Refused;
+        let why = format!("it has moved to group {group} since the plan was made");
+        return Err(Failure::new(Exit::Conflict, "its move did not begin", why));
+    }
+    let request = v1::MoveTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: step.tenant_id.clone(),
+        to: step.to_group.clone(),
+        options: options.wire(),
+        ..Default::default()
+    };
+    let response = session.api()?.backups().move_tenant(session.ask(request)).await;
+    let response = response.map_err(Failure::from).inspect_err(|failure| {
+        step.outcome = match failure.exit {
+            Exit::Usage | Exit::NotFound | Exit::Conflict | Exit::Auth => Outcome::Refused,
+            // The request may have arrived.
+            _ => Outcome::Unknown,
+        };
+    })?;
+    step.outcome = Outcome::Unknown;
+    let id = wait::started(response.into_inner().operation)?.id;
+    session.say(&format!("{id}  (reeve op watch {id})"));
+    if options.switching.switch_mode == SwitchMode::Manual {
+        session.say(&format!("When its copy is ready, run `reeve tenant switch {}`.", step.slug));
+    }
+    step.operation = Some(id.clone());
+    let ended = wait::until_ended(session, &id).await?;
+    step.paused_ms = ended.move_status.as_ref().and_then(|status| status.paused_ms);
+    step.outcome = match ended.state() {
+        State::Done => Outcome::Moved,
+        State::Undone => Outcome::Undone,
+        State::Stuck => Outcome::Stuck,
+        _ => Outcome::Unknown,
+    };
+    wait::verdict(&ended, ExpectedOutcome::Done)
+}

@@ -1,0 +1,193 @@
+//! `reeve rollout exec`: runs the team's own migration tool on the template, then for each tenant that the registry starts.
+
+mod command;
+mod runner;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_convert::time;
+use reeve_schema::{File, Kind, Layout, Migration};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::runner::Runner;
+use super::start::WaveArgs;
+use super::{View, follow};
+use crate::args::dry_run::DryRunArgs;
+use crate::commands::schema;
+use crate::failure::{Exit, Failure};
+use crate::session::{Session, duration};
+
+const NOT_STARTED: &str = "no rollout was started";
+
+/// Migrate a channel's tenants with your own tool, such as Django or TypeORM
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve rollout exec shop --name 1.4.0 -- python manage.py migrate\n  reeve rollout exec shop --name 1.5.0 --canary staging --max-failures 2% -- npx typeorm migration:run -d dist/db.js\n\nThe command runs on this machine: first for the channel's template, which new tenants are copies of, then once per tenant. DATABASE_URL and PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE hold a login that ends with it.\nTo resume after a failure or an interruption, run the same again."
+)]
+pub struct Exec {
+    /// The channel's name; the first version creates it
+    channel: String,
+    /// A name for the new version, such as your release. The newest version's name migrates the tenants that lack it
+    #[arg(long, value_name = "VERSION")]
+    name: String,
+    #[command(flatten)]
+    waves: WaveArgs,
+    /// Commands that run at once on this machine
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
+    jobs: u32,
+    /// How long a statement may wait for a lock, and so block the tenant's queries, before it fails
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    lock_timeout: Duration,
+    /// Extensions that need a superuser, for the agent to create in the template and in each tenant
+    #[arg(long = "extension", value_delimiter = ',', value_name = "NAME")]
+    extensions: Vec<String>,
+    /// When resuming, skip the failed tenants instead of retrying them
+    #[arg(long)]
+    skip_failed: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    /// The program and its arguments. No shell reads them
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
+    let waves = args.waves.request();
+    let request = v1::ExecRolloutRequest {
+        request_id: session.request_id(),
+        channel: args.channel,
+        version: args.name,
+        regions: waves.regions,
+        labels: waves.labels,
+        canary_tenants: waves.canary_tenants,
+        canary_count: waves.canary_count,
+        waves: waves.waves,
+        per_instance: waves.per_instance,
+        max_failures: waves.max_failures,
+        soak: waves.soak,
+        locks: Some(v1::LockLimits {
+            lock_timeout: Some(time::duration(args.lock_timeout)),
+            retry_for: None,
+        }),
+        validate_only: true,
+        template: None,
+        jobs: args.jobs,
+        skip_failed: args.skip_failed,
+    };
+    command::check(&args.command)?;
+    let mut planned = submit(session, request.clone()).await?;
+    if args.trial.dry_run {
+        (planned.id, planned.create_time, planned.end_time) = (String::new(), None, None);
+        return super::answer(session, planned, args.trial, "started", false).await;
+    }
+
+    let runner = Runner::new(session, args.command)?;
+    let mut started = None;
+    let work = async {
+        let template = build_template(session, &runner, &request, args.extensions).await?;
+        let request = v1::ExecRolloutRequest { template, validate_only: false, ..request.clone() };
+        let rollout = submit(session, request).await?;
+        if rollout.state() == v1::rollout::State::Running {
+            session.say(&format!("{0}  (reeve rollout status {0})", rollout.id));
+        }
+        let id = started.insert(rollout.id.clone()).clone();
+        tokio::select! {
+            stopped = follow::follow(session, rollout) => stopped,
+            failure = runner.serve_rollout(&id) => Err(failure),
+        }
+    };
+    // Dropping the work ends the commands.
+    let result = tokio::select! {
+        result = work => result,
+        failure = stop_requested(session) => Err(failure),
+    };
+    match (result, started) {
+        (Ok(stopped), _) => {
+            session.print(&View::from(stopped.clone()))?;
+            follow::verdict(&stopped)
+        }
+        (Err(failure), Some(id)) => Err(pause(session, &id, failure).await),
+        (Err(failure), None) => Err(failure),
+    }
+}
+
+async fn submit(session: &Session, request: v1::ExecRolloutRequest) -> Result<v1::Rollout, Failure> {
+    let response = session.api()?.migrations().exec_rollout(session.ask(request)).await;
+    let response = response.map_err(|status| schema::refused(status, NOT_STARTED))?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
+}
+
+/// Runs the command on the template and uploads its dump, unless the channel has the version already.
+async fn build_template(
+    session: &Session,
+    runner: &Runner<'_>,
+    request: &v1::ExecRolloutRequest,
+    extensions: Vec<String>,
+) -> Result<Option<v1::SchemaFile>, Failure> {
+    let (channel, version) = (&request.channel, &request.version);
+    match schema::get(session, channel).await {
+        Ok(found) if found.versions.iter().any(|one| one.name == *version) => return Ok(None),
+        Err(failure) if failure.reason != Some(v1::ErrorReason::SchemaNotFound) => return Err(failure),
+        _ => {}
+    }
+    let build = v1::BuildTemplateRequest {
+        request_id: reeve_client::request_id(),
+        channel: channel.clone(),
+        version: version.clone(),
+        region: request.regions.first().cloned().unwrap_or_default(),
+        extensions,
+        validate_only: false,
+    };
+    let response = session.api()?.migrations().build_template(session.ask(build)).await;
+    let response = response.map_err(|status| schema::refused(status, NOT_STARTED))?;
+    let id = response.into_inner().operation.unwrap_or_default().id;
+    session.say(&format!("{id}  building the template of {channel} at {version}"));
+    let (ended, dump) = runner.serve_operation(&id, None).await?;
+    let not_added = |exit, why: String| {
+        let what = format!("the template failed, so {version} was not added and no tenant was changed");
+        Failure::new(exit, what, why).fix("remove the cause, and run this again")
+    };
+    let Some(bytes) = dump.filter(|_| ended.state() == v1::operation::State::Done) else {
+        return Err(not_added(Exit::RolledBack, ended.detail));
+    };
+    let path = "template.sql".to_owned();
+    let parsed = Migration::parse(Layout::Dump, Kind::Version, version.clone(), File { path, bytes }, None);
+    let parsed = parsed.map_err(|error| not_added(Exit::Error, error.to_string()))?;
+    schema::upload_file(session.api()?, &parsed.file).await.map(Some)
+}
+
+/// Waits for Ctrl-C, SIGTERM, or the end of `--timeout`.
+async fn stop_requested(session: &Session) -> Failure {
+    let terminated = async {
+        match signal(SignalKind::terminate()) {
+            Ok(mut signals) => signals.recv().await,
+            Err(_) => std::future::pending().await,
+        }
+    };
+    let (exit, why) = tokio::select! {
+        _ = tokio::signal::ctrl_c() => (Exit::Interrupted, "you interrupted it"),
+        _ = terminated => (Exit::Interrupted, "it received SIGTERM"),
+        () = tokio::time::sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => (Exit::TimedOut, "--timeout has passed"),
+    };
+    Failure::new(exit, "the migration was stopped", why).fix("run this again to resume")
+}
+
+/// Without this, the rollout would pause by itself after a minute.
+async fn pause(session: &Session, id: &str, failure: Failure) -> Failure {
+    let request = v1::ManageRolloutRequest {
+        request_id: reeve_client::request_id(),
+        rollout: id.to_owned(),
+        action: v1::manage_rollout_request::Action::Pause.into(),
+        ..Default::default()
+    };
+    let Ok(api) = session.api() else {
+        return failure;
+    };
+    match api.migrations().manage_rollout(session.ask(request)).await {
+        Ok(_) => failure.doing(format!("{id} is paused")),
+        Err(_) => failure,
+    }
+}

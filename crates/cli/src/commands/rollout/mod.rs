@@ -1,0 +1,209 @@
+//! `reeve rollout`: migrates a channel's tenants in waves.
+
+mod exec;
+mod follow;
+mod start;
+mod views;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use reeve_client::v1::manage_rollout_request::Action;
+
+use crate::args::dry_run::DryRunArgs;
+use crate::args::question;
+use crate::commands::cdc::effects::Change;
+use crate::commands::schema;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::session::Session;
+pub(crate) use views::Rollout as View;
+use views::Rollouts;
+
+/// Migrate a channel's tenants in waves
+#[derive(Debug, Args)]
+pub struct Rollout {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Start(start::Start),
+    Exec(exec::Exec),
+    /// List the open rollouts and the last 100 that ended
+    #[command(after_help = "Examples:\n  reeve rollout ls\n  reeve rollout ls shop -o json")]
+    Ls {
+        /// Only those of this channel
+        channel: Option<String>,
+    },
+    /// Show a rollout's waves, its running tenants, and each failed tenant's error
+    #[command(
+        after_help = "Examples:\n  reeve rollout status shop\n  reeve rollout status ro_0123456789ab --wait"
+    )]
+    Status {
+        /// Its id, or a channel's name for its latest rollout
+        rollout: String,
+        /// Show its progress until it ends or pauses
+        #[arg(long, visible_alias = "watch")]
+        wait: bool,
+    },
+    /// Pause a rollout; running migrations continue, and no new ones start
+    #[command(after_help = "Examples:\n  reeve rollout pause shop")]
+    Pause(Target),
+    /// Resume a paused rollout and retry its failed tenants
+    #[command(
+        after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIt also ends the soak time after a wave."
+    )]
+    Resume {
+        #[command(flatten)]
+        target: Target,
+        /// Skip the failed tenants instead of retrying them
+        #[arg(long)]
+        skip_failed: bool,
+        /// A new failure budget: a number of tenants, or a percentage
+        #[arg(long, value_name = "N")]
+        max_failures: Option<String>,
+        /// Show its progress until it ends or pauses
+        #[arg(long)]
+        wait: bool,
+    },
+    /// End a rollout, and leave every tenant at its current version
+    #[command(after_help = "Examples:\n  reeve rollout abort shop")]
+    Abort(Target),
+    /// Return a rollout's tenants to their previous versions, using the down scripts
+    #[command(
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nIt lists the down scripts and what they drop, and on a terminal asks first. New tenants then get the earlier version, even after a push, until a rollout finishes with most tenants at a later one."
+    )]
+    Rollback {
+        #[command(flatten)]
+        target: Target,
+        /// Do not ask on a terminal
+        #[arg(long)]
+        yes: bool,
+        /// Show its progress until it ends or pauses
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// Its id, or a channel's name for its latest rollout
+    rollout: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
+    let only = |action: Action| v1::ManageRolloutRequest { action: action.into(), ..Default::default() };
+    match args.verb {
+        Verb::Start(args) => start::run(args, session).await,
+        Verb::Exec(args) => exec::run(args, session).await,
+        Verb::Ls { channel } => ls(channel.unwrap_or_default(), session).await,
+        Verb::Status { rollout, wait } => {
+            let found = get(session, &rollout).await?;
+            answer(session, found, DryRunArgs::default(), "", wait).await
+        }
+        Verb::Pause(target) => manage(session, target, only(Action::Pause), "paused", false).await,
+        Verb::Resume { target, skip_failed, max_failures, wait } => {
+            let request = v1::ManageRolloutRequest {
+                skip_failed,
+                max_failures: max_failures.unwrap_or_default(),
+                ..only(Action::Resume)
+            };
+            manage(session, target, request, "resumed", wait).await
+        }
+        Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
+        Verb::Rollback { mut target, yes, wait } => {
+            let asks = !yes && !target.trial.dry_run && question::can_ask();
+            match confirm_rollback(session, &target, asks).await {
+                // A channel's name could mean a later rollout by the time the question is answered.
+                Ok(id) if asks => target.rollout = id,
+                Err(failure) if asks => return Err(failure),
+                // The request itself is refused in the same way, unless it repeats one that succeeded.
+                _ => {}
+            }
+            manage(session, target, only(Action::Rollback), "rolled back", wait).await
+        }
+    }
+}
+
+/// Lists the down scripts that a rollback would run, asks, and returns the rollout's id.
+async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Result<String, Failure> {
+    const STAYS: &str = "the rollout was not rolled back";
+    let request = v1::ManageRolloutRequest {
+        request_id: session.request_id(),
+        rollout: target.rollout.clone(),
+        action: Action::Rollback.into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let response = session.api()?.migrations().manage_rollout(session.ask(request)).await;
+    let response = response.map_err(|status| schema::refused(status, STAYS))?;
+    let planned = response.into_inner().rollout.unwrap_or_default();
+    let versions = schema::Versions::of(session, &planned.channel).await?;
+    let mut numbers = planned.down_versions;
+    // An older registry names neither versions nor down scripts.
+    if planned.from_version_name.is_empty() && numbers.is_empty() {
+        numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
+    }
+    let scripts = schema::way_back::down_scripts(session, &versions, numbers).await;
+    let heading =
+        format!("The tenants of {} go back to the versions they had before {}", planned.channel, planned.id);
+    schema::way_back::confirm(session, &versions, &heading, &scripts, asks, STAYS)?;
+    Ok(planned.id)
+}
+
+async fn manage(
+    session: &Session,
+    target: Target,
+    request: v1::ManageRolloutRequest,
+    verb: &str,
+    wait: bool,
+) -> Result<(), Failure> {
+    let request = v1::ManageRolloutRequest {
+        request_id: session.request_id(),
+        rollout: target.rollout,
+        validate_only: target.trial.dry_run,
+        ..request
+    };
+    let response = session.api()?.migrations().manage_rollout(session.ask(request)).await;
+    let response =
+        response.map_err(|status| schema::refused(status, &format!("the rollout was not {verb}")))?;
+    answer(session, response.into_inner().rollout.unwrap_or_default(), target.trial, verb, wait).await
+}
+
+/// Shows a rollout: as it would be, as it is, or as it ends.
+async fn answer(
+    session: &Session,
+    rollout: v1::Rollout,
+    trial: DryRunArgs,
+    verb: &str,
+    wait: bool,
+) -> Result<(), Failure> {
+    if trial.dry_run || !wait {
+        let mut would = format!("the rollout of {} would be {verb}", rollout.channel);
+        if rollout.state() == v1::rollout::State::Running {
+            would += &Change::Rollout(&rollout.channel).clauses(session, trial).await;
+        }
+        return trial.print(session, would, View::from(rollout));
+    }
+    let stopped = follow::until_stopped(session, rollout).await?;
+    session.print(&View::from(stopped.clone()))?;
+    follow::verdict(&stopped)
+}
+
+async fn get(session: &Session, rollout: &str) -> Result<v1::Rollout, Failure> {
+    let request = v1::GetRolloutRequest { rollout: rollout.to_owned(), ..Default::default() };
+    let response = session.api()?.migrations().get_rollout(session.ask(request)).await?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
+}
+
+async fn ls(channel: String, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListRolloutsRequest { channel, ..Default::default() };
+    let response = session.api()?.migrations().list_rollouts(session.ask(request)).await?.into_inner();
+    session.print(&Rollouts {
+        rollouts: response.rollouts.into_iter().map(View::from).collect(),
+        freshness: Freshness::of(response.freshness),
+    })
+}

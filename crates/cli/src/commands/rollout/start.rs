@@ -1,0 +1,113 @@
+//! `reeve rollout start`: chooses a rollout's tenants, waves and limits.
+
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_convert::time;
+
+use crate::args::dry_run::DryRunArgs;
+use crate::args::locks::LockArgs;
+use crate::commands::schema;
+use crate::failure::Failure;
+use crate::session::{Session, duration};
+
+/// Migrate a channel's tenants: first a canary, then waves
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version are not changed."
+)]
+pub struct Start {
+    /// The channel's name
+    channel: String,
+    /// A version's name such as V3, or its number; by default the newest
+    #[arg(id = "target", long = "to", value_name = "VERSION")]
+    version: Option<String>,
+    #[command(flatten)]
+    waves: WaveArgs,
+    #[command(flatten)]
+    locks: LockArgs,
+    /// Show its progress until it ends or pauses
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// A rollout's tenants, waves and limits.
+#[derive(Debug, Args)]
+pub(super) struct WaveArgs {
+    /// Only tenants in these regions
+    #[arg(long = "region", value_delimiter = ',', value_name = "REGION")]
+    regions: Vec<String>,
+    /// Only tenants with this label; may be repeated
+    #[arg(long, value_parser = label, value_name = "KEY=VALUE")]
+    label: Vec<(String, String)>,
+    /// The first wave: these tenants, or this many [default: 1]
+    #[arg(long, value_delimiter = ',', value_name = "TENANTS|N")]
+    canary: Vec<String>,
+    /// The next waves, each one of: 25%, region=NAME, KEY=VALUE, region (one per region), label:KEY (one per value).
+    /// The remaining tenants make a last wave [default: 10%,50%]
+    #[arg(long, value_delimiter = ',', value_name = "WAVES")]
+    waves: Vec<String>,
+    /// Tenants migrated at once on one PostgreSQL instance
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
+    per_instance: u32,
+    /// Pause when more tenants have failed: a number or a percentage. A failed canary always pauses
+    #[arg(long, default_value = "0", value_name = "N")]
+    max_failures: String,
+    /// How long to wait after each wave
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    soak: Option<Duration>,
+}
+
+impl WaveArgs {
+    pub(super) fn request(self) -> v1::StartRolloutRequest {
+        let canary_count = match self.canary.as_slice() {
+            [one] => one.parse().ok(),
+            _ => None,
+        };
+        let named = self.canary.iter().filter(|_| canary_count.is_none());
+        v1::StartRolloutRequest {
+            regions: self.regions,
+            labels: self.label.into_iter().collect(),
+            canary_tenants: named.map(|tenant| tenant.to_ascii_lowercase()).collect(),
+            canary_count,
+            waves: self.waves,
+            per_instance: self.per_instance,
+            max_failures: self.max_failures,
+            soak: self.soak.map(time::duration),
+            ..Default::default()
+        }
+    }
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write a label as KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
+    let versions = match args.version {
+        Some(_) => schema::Versions::of(session, &args.channel).await?,
+        None => schema::Versions::default(),
+    };
+    let (_, version) = versions.for_request(session, args.version, true)?;
+    let request = v1::StartRolloutRequest {
+        request_id: session.request_id(),
+        channel: args.channel,
+        version,
+        locks: args.locks.wire(),
+        validate_only: args.trial.dry_run,
+        ..args.waves.request()
+    };
+    let response = session.api()?.migrations().start_rollout(session.ask(request)).await;
+    let response = response.map_err(|status| schema::refused(status, "no rollout was started"))?;
+    let mut rollout = response.into_inner().rollout.unwrap_or_default();
+    if args.trial.dry_run {
+        (rollout.id, rollout.create_time, rollout.end_time) = (String::new(), None, None);
+    } else if rollout.state() == v1::rollout::State::Running {
+        session.say(&format!("{0}  (reeve rollout status {0} --wait)", rollout.id));
+    }
+    super::answer(session, rollout, args.trial, "started", args.wait).await
+}

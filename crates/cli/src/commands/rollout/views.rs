@@ -1,0 +1,234 @@
+//! Output of the `reeve rollout` commands.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::commands::schema::label;
+use crate::output::{
+    Freshness, Page, Show, col, cut, lines, pairs, plain, table, time, to_the_second, wide, wrap,
+};
+
+#[derive(Debug, Serialize)]
+pub struct Rollout {
+    id: String,
+    channel: String,
+    state: String,
+    rolling_back: bool,
+    drops_data: Vec<String>,
+    from_version: u32,
+    from_version_name: String,
+    to_version: u32,
+    to_version_name: String,
+    detail: String,
+    /// Of all waves.
+    total: u32,
+    done: u32,
+    failed: u32,
+    pinned: u32,
+    ahead: u32,
+    current_wave: String,
+    waves: Vec<Wave>,
+    /// The first 200 that have failed or are running.
+    tenants: Vec<Tenant>,
+    per_instance: u32,
+    max_failures: u32,
+    actor: String,
+    create_time: String,
+    end_time: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Wave {
+    name: String,
+    total: u32,
+    waiting: u32,
+    running: u32,
+    done: u32,
+    failed: u32,
+}
+
+#[derive(Debug, Serialize)]
+struct Tenant {
+    id: String,
+    slug: String,
+    version: u32,
+    version_name: String,
+    /// "failed" or "running".
+    state: &'static str,
+    operation: String,
+    code: String,
+    detail: String,
+}
+
+impl From<v1::Rollout> for Rollout {
+    fn from(wire: v1::Rollout) -> Rollout {
+        let wave = |wave: &v1::RolloutWave| Wave {
+            name: wave.name.clone(),
+            total: wave.waiting_count + wave.running_count + wave.done_count + wave.failed_count,
+            waiting: wave.waiting_count,
+            running: wave.running_count,
+            done: wave.done_count,
+            failed: wave.failed_count,
+        };
+        let tenant = |tenant: v1::RolloutTenant| Tenant {
+            id: tenant.tenant_id,
+            slug: tenant.slug,
+            version: tenant.version,
+            version_name: tenant.version_name,
+            state: if tenant.failed { "failed" } else { "running" },
+            operation: tenant.operation_id,
+            code: tenant.code,
+            detail: tenant.detail,
+        };
+        let waves: Vec<Wave> = wire.waves.iter().map(wave).filter(|wave| wave.total > 0).collect();
+        let current = wire.waves.get(wire.current_wave as usize);
+        Rollout {
+            state: plain(wire.state().as_str_name(), "STATE_"),
+            current_wave: current.map(|wave| wave.name.clone()).unwrap_or_default(),
+            id: wire.id,
+            channel: wire.channel,
+            rolling_back: wire.rolling_back,
+            drops_data: wire.drops_data,
+            from_version: wire.from_version,
+            from_version_name: wire.from_version_name,
+            to_version: wire.to_version,
+            to_version_name: wire.to_version_name,
+            detail: wire.detail,
+            total: waves.iter().map(|wave| wave.total).sum(),
+            done: waves.iter().map(|wave| wave.done).sum(),
+            failed: waves.iter().map(|wave| wave.failed).sum(),
+            pinned: wire.pinned_count,
+            ahead: wire.ahead_count,
+            waves,
+            tenants: wire.tenants.into_iter().map(tenant).collect(),
+            per_instance: wire.per_instance,
+            max_failures: wire.max_failures,
+            actor: wire.actor,
+            create_time: time(wire.create_time),
+            end_time: time(wire.end_time),
+        }
+    }
+}
+
+impl Rollout {
+    /// Where it stands, in one line.
+    pub(super) fn progress(&self) -> String {
+        let waiting = self.tenants.iter().find(|one| one.state == "running" && !one.detail.is_empty());
+        let note = match waiting {
+            Some(tenant) => format!("; {}: {}", tenant.slug, tenant.detail),
+            None if self.tenants.iter().any(|one| one.state == "running") || self.detail.is_empty() => {
+                String::new()
+            }
+            None => format!("; {}", self.detail),
+        };
+        format!("wave {}: {}{note}", self.current_wave, self.counts())
+    }
+
+    fn counts(&self) -> String {
+        if self.total == 0 {
+            return "none needs a migration".to_owned();
+        }
+        let failed = if self.failed > 0 { format!(", {} failed", self.failed) } else { String::new() };
+        format!("{} of {} done{failed}", self.done, self.total)
+    }
+
+    fn state(&self) -> String {
+        match (self.state.as_str(), self.rolling_back) {
+            ("rolled_back", _) => "rolled back".to_owned(),
+            ("running", true) => "rolling back".to_owned(),
+            (state, true) => format!("rollback {state}"),
+            (state, false) => state.to_owned(),
+        }
+    }
+
+    fn versions(&self) -> String {
+        let from = label(&self.from_version_name, self.from_version);
+        let to = label(&self.to_version_name, self.to_version);
+        match self.rolling_back {
+            true if self.from_version == self.to_version => format!("back from {to}"),
+            true => format!("{to} back to {from}"),
+            false if self.from_version == self.to_version => to,
+            false => format!("{from} to {to}"),
+        }
+    }
+}
+
+impl Show for Rollout {
+    fn page(&self) -> Page {
+        let left_alone =
+            [(self.pinned, "pinned"), (self.ahead, "ahead")].into_iter().filter(|(count, _)| *count > 0);
+        let left_alone: Vec<String> = left_alone.map(|(count, why)| format!("{count} {why}")).collect();
+        let mut page = pairs([
+            ("rollout", self.id.clone()),
+            ("channel", self.channel.clone()),
+            ("version", self.versions()),
+            ("state", self.state()),
+            ("drops data", self.drops_data.join("; ")),
+            ("detail", self.detail.clone()),
+            ("tenants", self.counts()),
+            ("skipped", left_alone.join(", ")),
+            ("started", to_the_second(&self.create_time)),
+            ("ended", to_the_second(&self.end_time)),
+        ]);
+        if !self.waves.is_empty() {
+            let head = ["WAVE", "TENANTS", "WAITING", "RUNNING", "DONE", "FAILED"];
+            let row = |wave: &Wave| {
+                let counts = [wave.total, wave.waiting, wave.running, wave.done, wave.failed];
+                [wave.name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
+            };
+            page = page.and(table(head, self.waves.iter().map(row)));
+        }
+        if !self.tenants.is_empty() {
+            let head = [col("TENANT"), col("VERSION"), col("STATE"), wide("OPERATION"), wrap("DETAIL")];
+            let row = |one: &Tenant| {
+                let (version, state) = (label(&one.version_name, one.version), one.state.to_owned());
+                vec![one.slug.clone(), version, state, one.operation.clone(), one.detail.clone()]
+            };
+            page = page.and(table(head, self.tenants.iter().map(row)));
+        }
+        page
+    }
+}
+
+/// The result of `rollout ls`.
+#[derive(Debug, Serialize)]
+pub struct Rollouts {
+    pub rollouts: Vec<Rollout>,
+    pub freshness: Freshness,
+}
+
+impl Show for Rollouts {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.rollouts)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.rollouts.iter().map(|rollout| rollout.id.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let head = [
+            col("ID"),
+            col("CHANNEL"),
+            col("VERSION"),
+            col("STATE"),
+            cut("TENANTS"),
+            cut("STARTED"),
+            wide("BY"),
+        ];
+        let row = |one: &Rollout| {
+            let started = to_the_second(&one.create_time);
+            vec![
+                one.id.clone(),
+                one.channel.clone(),
+                one.versions(),
+                one.state(),
+                one.counts(),
+                started,
+                one.actor.clone(),
+            ]
+        };
+        table(head, self.rollouts.iter().map(row))
+            .or("no rollouts; start one with `reeve rollout start CHANNEL`")
+    }
+}

@@ -1,0 +1,81 @@
+//! The flags of `reeve schema push` that set a channel's options. The channel keeps each of them.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_domain::schema::options::{GRANTS, ROLES};
+
+use super::tool_args::sql_name;
+use crate::commands::tenant::create::label;
+
+#[derive(Debug, Args)]
+pub(super) struct OptionArgs {
+    /// A role name in the files, and the tenant's role that it stands for: application, reader, owner or none. The channel keeps it
+    #[arg(long, value_delimiter = ',', value_parser = role, value_name = "NAME=ROLE")]
+    role: Vec<(String, String)>,
+    /// What the application may do: everything that no file revokes, or only what the files grant. The channel keeps it
+    #[arg(long, value_parser = GRANTS)]
+    grants: Option<String>,
+    /// For tables with row-level security and no policy: allow the application all rows, deny it all, or refuse them. The channel keeps it
+    #[arg(long, value_parser = ["allow", "deny", "refuse"], value_name = "CHOICE")]
+    tables_without_policies: Option<String>,
+    /// SQL to run once in each new database, before the first version. The channel keeps it
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub(super) bootstrap: Option<PathBuf>,
+    /// Remove the channel's bootstrap script
+    #[arg(long, conflicts_with = "bootstrap")]
+    remove_bootstrap: bool,
+    /// When new tenants get a pushed version: at once, or after its rollout has finished. The channel keeps it
+    #[arg(long, value_parser = ["at-once", "after-rollout"], value_name = "WHEN")]
+    new_tenants: Option<String>,
+    /// An object that drift checks leave out, such as 'table public.tmp_*'; may be repeated. It replaces the channel's list, and '' empties that
+    #[arg(long, value_name = "OBJECT")]
+    drift_ignore: Vec<String>,
+    /// Tables whose reads and writes are audited, such as patient,clinical.*; needs pgaudit. It replaces the channel's list, and '' empties that
+    #[arg(long, value_delimiter = ',', value_name = "TABLE", alias = "audit-table")]
+    audit_tables: Vec<String>,
+    /// A PostgreSQL setting of the tenants' databases, such as intervalstyle=iso_8601; NAME= removes one. The channel keeps it
+    #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
+    database_setting: Vec<(String, String)>,
+}
+
+fn role(text: &str) -> Result<(String, String), String> {
+    let (name, role) = label(text)?;
+    let role = role.to_ascii_lowercase();
+    match ROLES.contains(&role.as_str()) {
+        true => Ok((sql_name(&name), role)),
+        false => Err(format!("the tenant's role must be one of {}", ROLES.join(", "))),
+    }
+}
+
+impl OptionArgs {
+    /// The channel's options after the push, without a new bootstrap script.
+    pub(super) fn merged(&self, channel: &v1::SchemaChannel) -> v1::ChannelOptions {
+        let mut options = channel.options.clone().unwrap_or_default();
+        options.roles.extend(self.role.iter().cloned());
+        options.grants = self.grants.clone().unwrap_or(options.grants);
+        match self.tables_without_policies.as_deref() {
+            Some("refuse") => options.tables_without_policies.clear(),
+            Some(choice) => options.tables_without_policies = choice.to_owned(),
+            None => {}
+        }
+        options.bootstrap.take_if(|_| self.remove_bootstrap);
+        if let Some(when) = &self.new_tenants {
+            options.hold_until_rollout = when == "after-rollout";
+        }
+        if !self.drift_ignore.is_empty() {
+            let patterns = self.drift_ignore.iter().map(|pattern| pattern.trim().to_owned());
+            options.drift_ignore = patterns.filter(|pattern| !pattern.is_empty()).collect();
+        }
+        if !self.audit_tables.is_empty() {
+            let patterns = self.audit_tables.iter().map(|pattern| pattern.trim().to_owned());
+            options.audited_tables = patterns.filter(|pattern| !pattern.is_empty()).collect();
+        }
+        options.database_settings.extend(
+            self.database_setting.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone())),
+        );
+        options.database_settings.retain(|_, value| !value.is_empty());
+        options
+    }
+}

@@ -1,0 +1,241 @@
+//! The checks of `reeve status`. Each asks the registry, and returns what needs attention.
+
+use std::cmp::Reverse;
+
+use jiff::Timestamp;
+use reeve_client::v1::tenant_overview::Health;
+use reeve_client::v1::{self, alert::Severity, maintenance, operation, rollout, tenant};
+
+use super::report::Finding;
+use crate::commands::cluster::check::alarms::{Alarm, Level, alarms};
+use crate::commands::cluster::node_status::{self, ClusterView};
+use crate::commands::tenant::ls;
+use crate::commands::{group, op, top};
+use crate::failure::Failure;
+use crate::output::plain;
+use crate::session::Session;
+
+pub type Found = Result<Vec<Finding>, Failure>;
+
+/// The most problems of one kind that are named. A last finding has the command that lists all.
+const NAMED_MAX: usize = 10;
+/// A failed maintenance run needs attention for this long. A weekly job has run again by then.
+const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
+/// The notes of `cluster check` that say what it could not check. Its other notes need no attention.
+const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
+
+pub fn registry(view: &ClusterView) -> Vec<Finding> {
+    let mut all = alarms(view);
+    all.retain(|alarm| !view.group_alarms.contains(alarm));
+    of_alarms(all)
+}
+
+pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> Found {
+    let view = view.as_ref().map_err(Failure::clone)?;
+    // The view has no alarm about groups if the caller may not list them.
+    group::list(session, "", node_status::stale().read).await?;
+    Ok(of_alarms(view.group_alarms.clone()))
+}
+
+fn of_alarms(all: Vec<Alarm>) -> Vec<Finding> {
+    let relevant =
+        all.into_iter().filter(|alarm| alarm.level > Level::Note || UNCHECKED.contains(&alarm.kind));
+    let found = relevant.map(|alarm| finding(alarm.level, alarm.what, alarm.fix));
+    shorten(found.collect(), "reeve cluster check")
+}
+
+pub async fn alerts(session: &Session) -> Found {
+    let (mut open, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request = v1::ListAlertsRequest { page_size: 1000, page_token, ..Default::default() };
+        let page = session.api()?.alerts().list_alerts(session.ask(request)).await?.into_inner();
+        open.extend(page.alerts.iter().map(of_alert));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(shorten(open, "reeve alert ls"));
+        }
+    }
+}
+
+fn of_alert(alert: &v1::Alert) -> Finding {
+    let level = match alert.severity() {
+        Severity::Critical => Level::Failure,
+        Severity::Warning | Severity::Unspecified => Level::Warning,
+    };
+    let mut what = match alert.message.as_str() {
+        // An older registry sends no message.
+        "" => format!("{} on {}: {}", alert.kind, alert.subject, alert.detail),
+        message => format!("{}: {message}", alert.kind),
+    };
+    if alert.acknowledgement.is_some() {
+        what.push_str(" (acknowledged)");
+    }
+    let fix = format!("see `reeve alert get {}` and docs/runbooks/{}.md", alert.id, alert.kind);
+    finding(level, what, fix)
+}
+
+pub async fn tenants(session: &Session) -> Found {
+    // A tenant that is suspended, or being created or deleted, always has a warning.
+    let (bad, warned, unknown) = tokio::try_join!(
+        with_health(session, Health::Bad, tenant::State::Unspecified, NAMED_MAX + 1),
+        with_health(session, Health::Warning, tenant::State::Active, NAMED_MAX + 1),
+        with_health(session, Health::Unknown, tenant::State::Active, 1),
+    )?;
+    let mut found = Vec::new();
+    for (level, tenants) in [(Level::Failure, bad), (Level::Warning, warned)] {
+        found.extend(tenants.into_iter().map(|(slug, reason)| {
+            finding(level, format!("{slug}: {reason}"), format!("see `reeve tenant status {slug}`"))
+        }));
+    }
+    let mut found = shorten(found, "reeve tenant ls --health bad,warning");
+    found.extend(unknown.into_iter().map(|(slug, reason)| {
+        let what = format!("not every tenant was fully checked, for example {slug} ({reason})");
+        finding(Level::Note, what, "see `reeve tenant ls --health unknown`".to_owned())
+    }));
+    Ok(found)
+}
+
+/// The slugs of the first tenants with this grade, each with the reason.
+async fn with_health(
+    session: &Session,
+    health: Health,
+    state: tenant::State,
+    limit: usize,
+) -> Result<Vec<(String, String)>, Failure> {
+    let request = v1::ListTenantsRequest {
+        health: vec![health.into()],
+        state: state.into(),
+        with_overviews: true,
+        ..Default::default()
+    };
+    let listed = ls::fetch(session, request, limit).await?;
+    let pairs = listed.tenants.into_iter().zip(listed.overviews);
+    Ok(pairs.map(|(tenant, its)| (tenant.slug, format!("{}: {}", its.condition, its.message))).collect())
+}
+
+pub async fn locks(session: &Session) -> Found {
+    let request = v1::ListTenantLoadRequest {
+        order: v1::list_tenant_load_request::Order::LockWaits.into(),
+        limit: NAMED_MAX as u32 + 1,
+        ..Default::default()
+    };
+    let ranking = top::fetch(session, &request).await?;
+    let blocked = ranking.tenants.iter().filter(|load| load.lock_waits > 0).map(|load| {
+        let what = match load.lock_waits {
+            1 => format!("{} has 1 session that waits for a lock", load.slug),
+            count => format!("{} has {count} sessions that wait for a lock", load.slug),
+        };
+        finding(Level::Warning, what, format!("find the blocker with `reeve tenant activity {}`", load.slug))
+    });
+    let mut found = shorten(blocked.collect(), "reeve top --sort lock-waits");
+    if !ranking.members_not_checked.is_empty() {
+        let what = format!("not checked on {}: no recent figures", ranking.members_not_checked.join(", "));
+        found.push(finding(Level::Note, what, "see `reeve group ls`".to_owned()));
+    }
+    Ok(found)
+}
+
+pub async fn operations(session: &Session) -> Found {
+    let (stuck, _) = op::list(session, "", operation::State::Stuck, NAMED_MAX + 1).await?;
+    Ok(shorten(stuck.iter().map(of_stuck).collect(), "reeve op ls --state stuck"))
+}
+
+fn of_stuck(operation: &v1::Operation) -> Finding {
+    let id = &operation.id;
+    let purpose = format!("{} {}", plain(operation.kind().as_str_name(), "KIND_"), operation.tenant_slug);
+    let what = format!("{id} ({}) is stuck: {}", purpose.trim_end(), operation.detail);
+    let fix = format!("see `reeve op get {id}`, remove the cause, and run `reeve op retry {id}`");
+    finding(Level::Failure, what, fix)
+}
+
+pub async fn rollouts(session: &Session) -> Found {
+    let request = session.ask(v1::ListRolloutsRequest::default());
+    let all = session.api()?.migrations().list_rollouts(request).await?.into_inner().rollouts;
+    let paused = all.iter().filter(|one| one.state() == rollout::State::Paused).map(|one| {
+        let channel = &one.channel;
+        let what = format!("the rollout of {channel} is paused: {}", one.detail);
+        let fix = format!("see `reeve rollout status {channel}`, then resume or abort it");
+        finding(Level::Warning, what.trim_end_matches(": ").to_owned(), fix)
+    });
+    Ok(shorten(paused.collect(), "reeve rollout ls"))
+}
+
+pub async fn maintenance(session: &Session) -> Found {
+    let request = session.ask(v1::ListMaintenanceRequest::default());
+    let mut client = session.api()?.maintenance();
+    let all = client.list_maintenance(request).await?.into_inner().runs;
+    let since = Timestamp::now().as_second() - FAILED_RUN_SECONDS;
+    let failed = all
+        .iter()
+        .filter(|run| run.state() == maintenance::State::Failed)
+        .filter(|run| run.end_time.is_some_and(|end| end.seconds >= since))
+        .map(|run| {
+            let (id, kind) = (&run.id, plain(run.kind().as_str_name(), "KIND_"));
+            let what = match run.failed_count {
+                1 => format!("{id} ({kind}) has failed for 1 tenant"),
+                count => format!("{id} ({kind}) has failed for {count} tenants"),
+            };
+            let fix = format!("see `reeve maintain status {id}`, then run `reeve maintain retry {id}`");
+            finding(Level::Warning, what, fix)
+        });
+    Ok(shorten(failed.collect(), "reeve maintain ls"))
+}
+
+pub async fn approvals(session: &Session) -> Found {
+    let request = session.ask(v1::ListApprovalsRequest::default());
+    let all = session.api()?.policies().list_approvals(request).await?.into_inner().approvals;
+    let pending = all.iter().filter(|one| one.state() == v1::approval::State::Pending).map(|one| {
+        let what = format!("{} waits for a second person: {}", one.id, one.summary);
+        let fix = format!("review it with `reeve approval ls`, then approve or reject {}", one.id);
+        finding(Level::Warning, what, fix)
+    });
+    Ok(shorten(pending.collect(), "reeve approval ls"))
+}
+
+fn finding(level: Level, what: String, fix: String) -> Finding {
+    Finding { level, what, fix }
+}
+
+/// Keeps the worst findings, and names the command that lists the others.
+fn shorten(mut found: Vec<Finding>, lists_all: &str) -> Vec<Finding> {
+    found.sort_by_key(|one| Reverse(one.level));
+    if let Some(level) = found.get(NAMED_MAX).map(|next| next.level) {
+        found.truncate(NAMED_MAX);
+        found.push(finding(level, "there are more".to_owned(), format!("see `{lists_all}`")));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_critical_alert_is_named_first_among_many_even_if_it_is_acknowledged() {
+        let mut open = vec![v1::Alert::default(); 30];
+        open.push(v1::Alert {
+            kind: "QuotaReached".to_owned(),
+            message: "Tenant hue has reached its quota.".to_owned(),
+            severity: Severity::Critical.into(),
+            acknowledgement: Some(v1::Acknowledgement::default()),
+            ..Default::default()
+        });
+        let found = shorten(open.iter().map(of_alert).collect(), "reeve alert ls");
+        assert_eq!((found.len(), found[0].level), (NAMED_MAX + 1, Level::Failure));
+        assert_eq!(found[0].what, "QuotaReached: Tenant hue has reached its quota. (acknowledged)");
+        assert_eq!(found[NAMED_MAX].fix, "see `reeve alert ls`");
+    }
+
+    #[test]
+    fn a_stuck_operation_is_a_failure_with_its_next_commands() {
+        let found = of_stuck(&v1::Operation {
+            id: "op_7".to_owned(),
+            kind: operation::Kind::Offboard.into(),
+            tenant_slug: "hue".to_owned(),
+            detail: "the disk is full".to_owned(),
+            ..Default::default()
+        });
+        assert_eq!(found.what, "op_7 (offboard hue) is stuck: the disk is full");
+        assert!(found.level == Level::Failure && found.fix.contains("`reeve op retry op_7`"));
+    }
+}

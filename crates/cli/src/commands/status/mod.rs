@@ -1,0 +1,64 @@
+//! `reeve status`: says what needs attention in the whole fleet, and what to run next.
+
+mod checks;
+mod report;
+
+use clap::Args;
+
+use self::report::{Check, Report};
+use crate::commands::cluster::check::fetch_view;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+const HELP: &str = "Examples:
+  reeve status
+  reeve status -o json || page-on-call
+
+It checks the registry, groups, alerts, tenants, locks, operations, rollouts, maintenance and approvals.
+It exits with 10 if it finds a failure (✗). Warnings (!) do not change the exit code.";
+
+/// Show what needs attention, and the next command for each problem
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct Status {}
+
+pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
+    let view = match fetch_view(session).await {
+        // A role that may not read the cluster can still have the other checks.
+        Err(failure) if failure.exit != Exit::Auth => return Err(failure),
+        view => view,
+    };
+    // Without a leader, each of those calls would wait for its timeout.
+    let has_leader = !view.as_ref().is_ok_and(|view| view.leader().is_none());
+    let (groups, alerts, tenants, locks, operations, rollouts, maintenance, approvals) = tokio::join!(
+        checks::groups(session, &view),
+        on_leader(has_leader, checks::alerts(session)),
+        on_leader(has_leader, checks::tenants(session)),
+        on_leader(has_leader, checks::locks(session)),
+        on_leader(has_leader, checks::operations(session)),
+        on_leader(has_leader, checks::rollouts(session)),
+        on_leader(has_leader, checks::maintenance(session)),
+        on_leader(has_leader, checks::approvals(session)),
+    );
+    let registry = view.map(|view| checks::registry(&view));
+    let report = Report::new(vec![
+        Check::new("registry", "healthy", registry),
+        Check::new("groups", "each has a primary", groups),
+        Check::new("alerts", "none is open", alerts),
+        Check::new("tenants", "healthy", tenants),
+        Check::new("locks", "no session is waiting", locks),
+        Check::new("operations", "none is stuck", operations),
+        Check::new("rollouts", "none is paused", rollouts),
+        Check::new("maintenance", "no recent run has failed", maintenance),
+        Check::new("approvals", "none is pending", approvals),
+    ]);
+    session.print(&report)?;
+    report.outcome()
+}
+
+async fn on_leader(has_leader: bool, check: impl Future<Output = checks::Found>) -> checks::Found {
+    match has_leader {
+        true => check.await,
+        false => Err(Failure::new(Exit::Unavailable, "the registry has no leader", "")),
+    }
+}

@@ -1,0 +1,194 @@
+//! Turns the rows of a tenant list into checked values, without asking the registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_client::v1::{claim::Kind, tenant::Class};
+use reeve_domain::tenant::Setting;
+use reeve_domain::values::{Cidr, Claim, Name, Slug};
+
+use super::column::{Cell, Column, Position, Row, trim};
+use super::file::File;
+use super::problems::Problems;
+use super::{spreadsheet, yaml};
+use crate::args::claim;
+use crate::commands::tenant::create::label;
+use crate::commands::tenant::set::setting;
+
+const TENANTS_MAX: usize = 5_000;
+/// What a spreadsheet saves in place of a formula that failed.
+const FORMULA_ERRORS: [&str; 5] = ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#DIV/0!"];
+const QUOTE: &str = "double quotes around a value make it text";
+
+/// What the file says about one tenant. `None` stands for an empty cell or a missing column.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Entry {
+    pub slug: String,
+    pub name: Option<String>,
+    pub region: Option<String>,
+    pub allowed_regions: Option<BTreeSet<String>>,
+    pub channel: Option<String>,
+    pub schema_version: Option<String>,
+    pub class: Option<Class>,
+    pub allowlist: Option<BTreeSet<String>>,
+    pub connections: Option<u32>,
+    pub locale: Option<String>,
+    pub claims: BTreeSet<Claim>,
+    /// The kinds of which `claims` is the whole list.
+    pub claim_kinds: BTreeSet<Kind>,
+    pub labels: BTreeMap<String, String>,
+    pub settings: BTreeMap<String, Setting>,
+}
+
+/// The file's valid entries. What is wrong with the others is added to `problems`.
+pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position, Entry)>, String> {
+    let rows = match file.is_yaml {
+        true => yaml::rows(&file.text, problems)?,
+        false => spreadsheet::rows(&file.text, problems)?,
+    };
+    match rows.len() {
+        0 => return Err("it lists no tenant".to_owned()),
+        count @ 1.. if count > TENANTS_MAX => {
+            return Err(format!("it lists {count} tenants; split it into files of at most {TENANTS_MAX}"));
+        }
+        _ => {}
+    }
+    let mut entries = Vec::new();
+    let mut first_use: BTreeMap<Claim, Position> = BTreeMap::new();
+    let mut setting_types = BTreeMap::new();
+    for Row { position, cells } in rows {
+        let known_problems = problems.count();
+        if !cells.iter().any(|(column, _)| *column == Column::Slug) {
+            problems.add(position, "the slug is missing");
+        }
+        let mut entry = Entry::default();
+        for (column, cell) in cells {
+            if let Err(why) = entry.set(&column, cell) {
+                problems.add(position, format!("{}: {why}", column.name()));
+            }
+        }
+        let slug = Slug::parse(&entry.slug).ok().map(Claim::Slug);
+        for claim in slug.iter().chain(&entry.claims) {
+            match first_use.get(claim) {
+                Some(first) => problems.add(position, format!("{claim} is also in {first}")),
+                None => drop(first_use.insert(claim.clone(), position)),
+            }
+        }
+        for (name, value) in &entry.settings {
+            let (first, expected) =
+                *setting_types.entry(name.clone()).or_insert((position, type_name(value)));
+            if type_name(value) != expected {
+                let why = format!("is {}, but {expected} in {first}; {QUOTE}", type_name(value));
+                problems.add(position, format!("setting.{name}: {} {why}", setting::json(value)));
+            }
+        }
+        if problems.count() == known_problems {
+            entries.push((position, entry));
+        }
+    }
+    Ok(entries)
+}
+
+impl Entry {
+    fn set(&mut self, column: &Column, cell: Cell) -> Result<(), String> {
+        let lower = |text: &str| text.to_lowercase();
+        let name = |text: &str| checked(text, Name::parse(&lower(text))).map(String::from);
+        match (column, cell) {
+            (_, Cell::Text(text)) if FORMULA_ERRORS.contains(&text.as_str()) => {
+                return Err(format!("{text} is a spreadsheet's error value"));
+            }
+            (Column::Setting(_), Cell::Text(text)) if is_formatted_number(&text) => {
+                return Err(format!("{text} is not a plain whole number; {QUOTE}"));
+            }
+            (Column::Slug, Cell::Text(text)) => {
+                self.slug = checked(&text, Slug::parse(&lower(&text)))?.into()
+            }
+            (Column::Name, Cell::Text(text)) => self.name = Some(text),
+            (Column::Region, Cell::Text(text)) => self.region = Some(name(&text)?),
+            (Column::Channel, Cell::Text(text)) => self.channel = Some(name(&text)?),
+            (Column::SchemaVersion, Cell::Text(text)) => self.schema_version = Some(text),
+            (Column::Locale, Cell::Text(text)) => self.locale = Some(text),
+            (Column::Class, Cell::Text(text)) => {
+                self.class = Some(match lower(&text).as_str() {
+                    "shared" => Class::Shared,
+                    "dedicated" => Class::Dedicated,
+                    _ => return Err(format!("{text:?} is neither shared nor dedicated")),
+                });
+            }
+            (Column::Connections, Cell::Text(text)) => {
+                let number =
+                    text.strip_suffix(".0").unwrap_or(&text).parse().ok().filter(|number| *number > 0);
+                self.connections =
+                    Some(number.ok_or_else(|| format!("{text:?} is not a whole number above 0"))?);
+            }
+            (Column::AllowedRegions, cell) => {
+                let regions: Result<_, _> = items(cell, true).iter().map(|text| name(text)).collect();
+                self.allowed_regions = Some(regions?);
+            }
+            (Column::Allowlist, cell) => {
+                let range = |text: &String| checked(text, Cidr::parse(text)).map(String::from);
+                self.allowlist = Some(items(cell, true).iter().map(range).collect::<Result<_, _>>()?);
+            }
+            (Column::Claims(kind), cell) => {
+                self.claim_kinds.insert(*kind);
+                for text in items(cell, *kind == Kind::Domain) {
+                    let claim = checked(&text, claim::parse(*kind, &text))?;
+                    // Without this, "none" or half of "cho ray.example" would be claimed.
+                    if *kind == Kind::Domain && !claim.key().contains('.') {
+                        return Err(format!("{text:?} is not a domain: it has no dot"));
+                    }
+                    self.claims.insert(claim);
+                }
+            }
+            (Column::Labels, cell) => {
+                for text in items(cell, false) {
+                    self.labels.extend([label(&text)?]);
+                }
+            }
+            (Column::Settings, cell) => {
+                for text in items(cell, false) {
+                    self.settings.extend([setting::pair(&text)?]);
+                }
+            }
+            (Column::Label(key), Cell::Text(text)) => self.labels.extend([(key.clone(), text)]),
+            (Column::Setting(key), Cell::Text(text)) => {
+                self.settings.extend([(key.clone(), setting::exact(setting::value(&text))?)])
+            }
+            (Column::Setting(key), Cell::Typed(value)) => {
+                self.settings.extend([(key.clone(), setting::exact(value)?)])
+            }
+            _ => return Err("takes a single value".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+/// `1,900` or `900.0`: a number that a spreadsheet has formatted, and that would silently become text.
+fn is_formatted_number(text: &str) -> bool {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let parts = text.trim_start_matches('-').split_once(['.', ',']);
+    parts.is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest))
+}
+
+fn type_name(setting: &Setting) -> &'static str {
+    match setting {
+        Setting::Bool(_) => "a boolean",
+        Setting::Int(_) => "a number",
+        Setting::Text(_) => "text",
+    }
+}
+
+fn checked<T>(text: &str, parsed: Result<T, impl std::fmt::Display>) -> Result<T, String> {
+    parsed.map_err(|why| format!("{text:?} {why}"))
+}
+
+/// The items of a list. In a text cell, commas, semicolons and line breaks separate them.
+fn items(cell: Cell, spaces_separate: bool) -> Vec<String> {
+    let separates = |c: char| matches!(c, ',' | ';' | '\n') || spaces_separate && c.is_whitespace();
+    let items: Vec<&str> = match &cell {
+        Cell::Text(text) => text.split(separates).collect(),
+        Cell::List(items) => items.iter().map(String::as_str).collect(),
+        Cell::Typed(_) => Vec::new(),
+    };
+    let items = items.into_iter().map(trim).filter(|item| !item.is_empty());
+    items.map(str::to_owned).collect()
+}

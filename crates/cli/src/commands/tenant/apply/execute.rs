@@ -1,0 +1,142 @@
+//! Carries out a checked plan, a few tenants at a time.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use indicatif::{ProgressBar, ProgressStyle};
+use reeve_client::v1::{self, ErrorReason};
+
+use super::plan::{AT_ONCE, Action, Step, is_about_row, row_message};
+use super::report::{Outcome, Report};
+use crate::commands::tenant;
+use crate::commands::tenant::set::edit::Edit;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome};
+
+const AGAIN: &str = "run the same command again; it does only what is left";
+/// How long one call waits for an operation.
+const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
+/// Leaves time to turn to another node, or to elect a leader.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Tries of an update whose tenant keeps changing between reading and writing.
+const UPDATE_TRIES: usize = 3;
+
+pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure> {
+    let mut report = Report::started(steps);
+    let pending = steps.iter().enumerate();
+    let pending: Vec<_> = pending.filter(|(_, step)| !matches!(step.action, Action::Unchanged)).collect();
+    let bar = bar(session, pending.len());
+    let mut first_failure = None;
+    let work = async {
+        for step in steps.iter().filter(|step| !step.hands_over.is_empty()) {
+            let give_up = |tenant: &v1::Tenant| {
+                let mut edit = Edit::of(tenant);
+                edit.wanted.claims.retain(|claim| !step.hands_over.contains(claim));
+                edit
+            };
+            update(session, &step.entry.slug, give_up).await?;
+        }
+        let runs = pending.iter().map(async |(at, step)| (*at, *step, one(session, step).await));
+        let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
+        while let Some((at, step, result)) = runs.next().await {
+            let outcome = match result {
+                Ok(()) => Outcome::Done,
+                Err(failure) if !is_about_row(&failure) => return Err(failure),
+                Err(failure) => {
+                    let message = format!("{}: {}", step.position, row_message(&failure));
+                    first_failure.get_or_insert((failure.exit, message.clone()));
+                    Outcome::Failed(message)
+                }
+            };
+            let label = report.record(at, outcome);
+            bar.inc(1);
+            bar.set_message(format!("{} {label}", step.entry.slug));
+            if !session.is_watched() {
+                session.say(&format!("[{}/{}] {}", bar.position(), pending.len(), bar.message()));
+            }
+        }
+        Ok(())
+    };
+    let ended: Result<(), Failure> = tokio::select! {
+        ended = work => ended,
+        _ = tokio::signal::ctrl_c() => {
+            Err(Failure::new(Exit::Interrupted, "interrupted", "operations that have started continue"))
+        }
+    };
+    bar.finish_and_clear();
+    session.print(&report)?;
+    ended.map_err(|failure| failure.doing("the file was applied only in part").fix(AGAIN))?;
+    match first_failure {
+        None => Ok(()),
+        Some((exit, first)) => {
+            let what = format!("{} of {} tenants failed", report.failed, steps.len());
+            Err(Failure::new(exit, what, first).fix(format!("remove the cause, then {AGAIN}")))
+        }
+    }
+}
+
+fn bar(session: &Session, tenants: usize) -> ProgressBar {
+    if !session.is_watched() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} tenants  {elapsed}  {wide_msg}");
+    let bar =
+        ProgressBar::new(tenants as u64).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    bar.enable_steady_tick(Duration::from_millis(250));
+    bar
+}
+
+async fn one(session: &Session, step: &Step) -> Result<(), Failure> {
+    let tenant = match &step.action {
+        Action::Unchanged => return Ok(()),
+        Action::Create(request) => {
+            let request =
+                v1::CreateTenantRequest { request_id: reeve_client::request_id(), ..(**request).clone() };
+            let response = session.api()?.tenants().create_tenant(session.ask(request)).await?;
+            return finish(session, &response.into_inner().operation.unwrap_or_default().id).await;
+        }
+        Action::Finish(tenant) => {
+            finish(session, &tenant.current_operation).await?;
+            tenant
+        }
+        Action::Update(tenant) => tenant,
+    };
+    update(session, &tenant.id, |tenant| step.entry.edit(tenant)).await
+}
+
+/// Reads a tenant and edits it, so that changes since the plan was made are kept.
+async fn update(session: &Session, tenant: &str, edit: impl Fn(&v1::Tenant) -> Edit) -> Result<(), Failure> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let edit = edit(&tenant::get(session, tenant).await?.0);
+        if edit.changes().is_empty() {
+            return Ok(());
+        }
+        match edit.send(session, false).await {
+            Err(failure) if failure.reason == Some(ErrorReason::EtagMismatch) && tries < UPDATE_TRIES => {}
+            other => return other,
+        }
+    }
+}
+
+/// Waits until an operation has ended, and fails unless it succeeded.
+async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
+    let ended = async {
+        loop {
+            let request = v1::WaitOperationRequest { operation: id.to_owned(), timeout: Some(POLL) };
+            let mut request = tonic::Request::new(request);
+            request.set_timeout(POLL_TIMEOUT);
+            let response = session.api()?.operations().wait_operation(request).await?;
+            let operation = response.into_inner().operation.unwrap_or_default();
+            if wait::has_ended(&operation) {
+                return wait::verdict(&operation, ExpectedOutcome::Done);
+            }
+        }
+    };
+    tokio::time::timeout(session.wait_timeout(), ended).await.unwrap_or_else(|_| {
+        let why = format!("it did not finish within {:?} and is still running", session.wait_timeout());
+        Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {id}"), why))
+    })
+}

@@ -1,0 +1,312 @@
+//! Compares a tenant list with the registry, and has the registry check every change before any is made.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, stream};
+use reeve_client::v1::{self, tenant::Class, tenant::State};
+use reeve_convert as convert;
+use reeve_domain::values::Claim;
+
+use super::Apply;
+use super::column::Position;
+use super::entry::Entry;
+use super::problems::Problems;
+use crate::args::claim;
+use crate::commands::tenant::set::edit::{Edit, claims_of};
+use crate::commands::{group, schema, tenant};
+use crate::failure::{Exit, Failure};
+use crate::output::plain;
+use crate::session::Session;
+
+/// Rows that are checked or carried out at the same time; as many operations as one server runs by default.
+pub(super) const AT_ONCE: usize = 8;
+
+/// What is to be done for one row.
+pub(super) struct Step {
+    pub position: Position,
+    pub entry: Entry,
+    pub action: Action,
+    /// The changes in words.
+    pub details: Vec<String>,
+    /// Claims that this tenant gives up and another row takes.
+    pub hands_over: BTreeSet<Claim>,
+}
+
+pub(super) enum Action {
+    Create(Box<v1::CreateTenantRequest>),
+    /// Wait for the operation that an earlier run started, then update.
+    Finish(Box<v1::Tenant>),
+    Update(Box<v1::Tenant>),
+    Unchanged,
+}
+
+pub(super) async fn make(
+    session: &Session,
+    args: &Apply,
+    entries: Vec<(Position, Entry)>,
+    problems: &mut Problems,
+) -> Result<Vec<Step>, Failure> {
+    if entries.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (tenants, _) = tenant::list(session, "", State::Unspecified).await?;
+    let by_slug: BTreeMap<&str, &v1::Tenant> = tenants.iter().map(|one| (one.slug.as_str(), one)).collect();
+    let moving = moving_claims(&entries, &tenants, problems);
+    let checks = entries.into_iter().map(async |(position, entry)| {
+        let existing = by_slug.get(entry.slug.as_str()).copied();
+        (position, step(session, args, position, entry, existing, &moving).await)
+    });
+    let mut checks = stream::iter(checks).buffered(AT_ONCE);
+    let mut steps = Vec::new();
+    while let Some((position, checked)) = checks.next().await {
+        match checked {
+            Ok(step) => steps.push(step),
+            Err(failure) if is_about_row(&failure) => problems.add(position, row_message(&failure)),
+            Err(failure) => {
+                return Err(failure.doing(format!("{position} could not be checked; nothing was changed")));
+            }
+        }
+    }
+    check_capacity(session, &steps, problems).await?;
+    Ok(steps)
+}
+
+/// The claims that a row wants and another tenant has. Each is a problem unless that tenant's own row gives it up.
+fn moving_claims(
+    entries: &[(Position, Entry)],
+    tenants: &[v1::Tenant],
+    problems: &mut Problems,
+) -> BTreeSet<Claim> {
+    let held = tenants.iter().flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, &one.slug)));
+    let holders: BTreeMap<Claim, &String> = held.collect();
+    let mut moving = BTreeSet::new();
+    for (position, entry) in entries {
+        for claim in &entry.claims {
+            let Some(holder) = holders.get(claim).filter(|holder| ***holder != entry.slug) else {
+                continue;
+            };
+            let gives_up = |(_, other): &(Position, Entry)| other.slug == **holder && other.drops(claim);
+            if !entries.iter().any(gives_up) {
+                problems.add(*position, format!("{claim} belongs to tenant {holder}; remove it there first"));
+            }
+            moving.insert(claim.clone());
+        }
+    }
+    moving
+}
+
+async fn step(
+    session: &Session,
+    args: &Apply,
+    position: Position,
+    entry: Entry,
+    existing: Option<&v1::Tenant>,
+    moving: &BTreeSet<Claim>,
+) -> Result<Step, Failure> {
+    // The registry would refuse a claim that its present tenant has not given up yet.
+    let mut trial = entry.clone();
+    trial.claims.retain(|claim| !moving.contains(claim));
+    let (action, details, hands_over) = match existing {
+        None => {
+            let request = create_request(session, args, &entry).await?;
+            let trial = v1::CreateTenantRequest {
+                request_id: reeve_client::request_id(),
+                claims: trial.claims.iter().map(convert::claim).collect(),
+                validate_only: true,
+                ..request.clone()
+            };
+            session.api()?.tenants().create_tenant(session.ask(trial)).await?;
+            let details = creation_details(&request, &entry);
+            (Action::Create(Box::new(request)), details, BTreeSet::new())
+        }
+        Some(existing) => {
+            check_fixed_columns(session, &entry, existing).await?;
+            let trial = trial.edit(existing).without_etag();
+            if !trial.changes().is_empty() {
+                trial.send(session, true).await?;
+            }
+            let details = entry.edit(existing).changes();
+            let action = match existing.state() {
+                State::Provisioning | State::Failed => Action::Finish(Box::new(existing.clone())),
+                _ if details.is_empty() => Action::Unchanged,
+                _ => Action::Update(Box::new(existing.clone())),
+            };
+            (action, details, &claims_of(existing) & moving)
+        }
+    };
+    Ok(Step { position, entry, action, details, hands_over })
+}
+
+impl Entry {
+    /// Whether the tenant must not keep this claim.
+    fn drops(&self, claim: &Claim) -> bool {
+        self.claim_kinds.contains(&claim::kind(claim)) && !self.claims.contains(claim)
+    }
+
+    /// The edit that makes a tenant match this entry.
+    pub fn edit(&self, tenant: &v1::Tenant) -> Edit {
+        let mut edit = Edit::of(tenant);
+        let wanted = &mut edit.wanted;
+        if let Some(name) = &self.name {
+            wanted.display_name.clone_from(name);
+        }
+        wanted.claims.retain(|claim| !self.drops(claim));
+        wanted.claims.extend(self.claims.clone());
+        wanted.labels.extend(self.labels.clone());
+        wanted.settings.extend(self.settings.clone());
+        edit
+    }
+}
+
+async fn create_request(
+    session: &Session,
+    args: &Apply,
+    entry: &Entry,
+) -> Result<v1::CreateTenantRequest, Failure> {
+    let home = entry.region.as_ref().or(args.region.as_ref());
+    let home =
+        home.ok_or_else(|| Failure::usage("a new tenant needs a region; fill it in, or pass --region", ""))?;
+    let channel = entry.channel.as_ref().unwrap_or(&args.channel);
+    let version = entry.schema_version.as_deref().unwrap_or("0");
+    Ok(v1::CreateTenantRequest {
+        slug: entry.slug.clone(),
+        display_name: entry.name.clone().unwrap_or_default(),
+        region_policy: Some(v1::RegionPolicy {
+            home: home.clone(),
+            allowed: entry.allowed_regions.iter().flatten().cloned().collect(),
+        }),
+        class: entry.class.unwrap_or(Class::Shared).into(),
+        claims: entry.claims.iter().map(convert::claim).collect(),
+        schema: Some(v1::SchemaPolicy {
+            channel: channel.clone(),
+            target_version: schema::version_number(session, channel, version, false).await?,
+            ..Default::default()
+        }),
+        allowlist_cidrs: entry.allowlist.iter().flatten().cloned().collect(),
+        limits: entry.connections.map(|connections| v1::Limits { connections }),
+        locale: entry.locale.clone().unwrap_or_default(),
+        settings: Some(convert::settings(&entry.settings)),
+        labels: entry.labels.clone().into_iter().collect(),
+        turn: args.order.wire(),
+        ..Default::default()
+    })
+}
+
+fn creation_details(request: &v1::CreateTenantRequest, entry: &Entry) -> Vec<String> {
+    let given = [
+        ("region", request.region_policy.as_ref().map(|policy| policy.home.clone())),
+        ("allowed_regions", entry.allowed_regions.as_ref().map(joined)),
+        ("channel", request.schema.as_ref().map(|schema| schema.channel.clone())),
+        ("schema_version", entry.schema_version.clone()),
+        ("class", entry.class.map(class_name)),
+        ("allowlist", entry.allowlist.as_ref().map(joined)),
+        ("connections", entry.connections.map(|number| number.to_string())),
+        ("locale", entry.locale.clone()),
+    ];
+    let given = given.into_iter().filter_map(|(column, value)| Some(format!("{column} {}", value?)));
+    given.chain(entry.edit(&v1::Tenant::default()).changes()).collect()
+}
+
+/// Refuses a row that differs from its tenant in a column that only creation sets.
+async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tenant) -> Result<(), Failure> {
+    if tenant.state() == State::Deleting {
+        let why = format!("{} is being deleted; wait until it is gone, or remove the row", tenant.slug);
+        return Err(Failure::usage(why, ""));
+    }
+    let regions = tenant.region_policy.clone().unwrap_or_default();
+    let schema = tenant.schema.clone().unwrap_or_default();
+    let with_home = |others: &BTreeSet<String>| joined(others.iter().chain([&regions.home]));
+    let version = match &entry.schema_version {
+        Some(version) => Some(schema::version_number(session, &schema.channel, version, false).await?),
+        None => None,
+    };
+    let version = version.filter(|version| *version != schema.applied_version);
+    let locale = entry.locale.as_ref().map(|locale| locale.replace('_', "-"));
+    let connections = tenant.limits.unwrap_or_default().connections;
+    let columns = [
+        ("region", entry.region.clone(), regions.home.clone()),
+        ("allowed_regions", entry.allowed_regions.as_ref().map(with_home), joined(&regions.allowed)),
+        ("channel", entry.channel.clone(), schema.channel),
+        ("schema_version", version.map(|n| n.to_string()), schema.target_version.to_string()),
+        ("class", entry.class.map(class_name), class_name(tenant.class())),
+        ("allowlist", entry.allowlist.as_ref().map(joined), joined(&tenant.allowlist_cidrs)),
+        ("connections", entry.connections.map(|n| n.to_string()), connections.to_string()),
+        ("locale", locale, tenant.locale.clone()),
+    ];
+    let differences = columns.into_iter().filter_map(|(column, wanted, actual)| {
+        let wanted = wanted.filter(|wanted| !wanted.eq_ignore_ascii_case(&actual))?;
+        let next = match column {
+            "allowlist" => "change it with `reeve tenant allowlist`",
+            "region" | "allowed_regions" | "class" | "connections" => "change it with `reeve tenant set`",
+            _ => "it is set only when a tenant is created",
+        };
+        Some(format!("{column}: {} has {actual:?}, not {wanted:?}; {next}", tenant.slug))
+    });
+    match differences.collect::<Vec<_>>().join(". ") {
+        none if none.is_empty() => Ok(()),
+        differences => Err(Failure::usage(differences, "")),
+    }
+}
+
+/// The registry checked each new tenant alone. This finds a list that cannot fit as a whole.
+async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Problems) -> Result<(), Failure> {
+    let groups = group::all(session, "").await?.groups;
+    let mut wanted: BTreeMap<(&str, bool), u32> = BTreeMap::new();
+    for step in steps {
+        let Action::Create(request) = &step.action else {
+            continue;
+        };
+        let region = request.region_policy.as_ref().map_or("", |policy| &policy.home);
+        let is_dedicated = request.class() == Class::Dedicated;
+        let open = groups.iter().filter(|group| group.region == region && !group.fenced);
+        let free = open.map(|group| match is_dedicated {
+            true => u32::from(group.databases == 0),
+            false => group.capacity.saturating_sub(group.databases),
+        });
+        let free = free.fold(0, u32::saturating_add);
+        let count = wanted.entry((region, is_dedicated)).or_default();
+        *count += 1;
+        if *count > free {
+            let class = class_name(request.class());
+            let why = format!(
+                "region {region} has capacity for only {free} more {class} tenants; add an agent there"
+            );
+            problems.add(step.position, why);
+        }
+    }
+    Ok(())
+}
+
+/// Whether a failure concerns one row, and not the registry or the caller's rights.
+pub(super) fn is_about_row(failure: &Failure) -> bool {
+    !matches!(failure.exit, Exit::Error | Exit::Auth | Exit::Unavailable)
+}
+
+/// A failure in one line, with the column's name in place of the API's.
+pub(super) fn row_message(failure: &Failure) -> String {
+    const COLUMNS: [(&str, &str); 6] = [
+        ("schema.channel:", "channel:"),
+        ("schema.target_version:", "schema_version:"),
+        ("--schema-version", "schema_version:"),
+        ("limits.connections:", "connections:"),
+        ("display_name:", "name:"),
+        ("allowlist_cidrs:", "allowlist:"),
+    ];
+    let what = failure.what.strip_prefix("tenant.").unwrap_or(&failure.what);
+    let renamed = |(field, column): &(&str, &str)| Some(format!("{column}{}", what.strip_prefix(field)?));
+    let what = COLUMNS.iter().find_map(renamed).unwrap_or_else(|| what.to_owned());
+    match failure.why.as_str() {
+        "" => what,
+        why => format!("{what}: {why}"),
+    }
+}
+
+fn class_name(class: Class) -> String {
+    plain(class.as_str_name(), "CLASS_")
+}
+
+/// Sorted, without duplicates.
+fn joined<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    let items: BTreeSet<&str> = items.into_iter().map(String::as_str).collect();
+    Vec::from_iter(items).join(" ")
+}

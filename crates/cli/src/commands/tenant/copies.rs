@@ -1,0 +1,211 @@
+//! `reeve tenant copies`, `expire` and `go-live`: list the copies of tenants, and decide what becomes of one.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use reeve_client::v1;
+use reeve_convert::time::duration;
+use reeve_domain::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use serde::Serialize;
+
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::commands::mask::{refused, too_old};
+use crate::failure::Failure;
+use crate::output::{self, Page, Show, col, table, time, to_the_second};
+use crate::session::{self, Session};
+
+/// Set when a copy of a tenant is deleted, or keep it
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("when").required(true).args(["after", "never"]),
+    after_help = "Examples:\n  reeve tenant expire cho-ray-test --after 7d --confirm cho-ray-test\n  reeve tenant expire cho-ray-test --never\n\nOnly a tenant that `reeve restore --as` made can expire. Until then it gets no scheduled backups, and it is deleted without a final one. A legal hold postpones that."
+)]
+pub struct Expire {
+    /// The copy's id or slug
+    tenant: String,
+    /// Delete it this long from now, such as 12h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = session::duration)]
+    after: Option<Duration>,
+    /// Keep it
+    #[arg(long)]
+    never: bool,
+    /// The copy's slug, to confirm --after; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Put a restored copy into real use, so that jobs and change streams include it
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nThe clients' forEachTenant and a channel's change streams skip a tenant that `reeve restore --as` made, until it goes live. It then no longer expires. This cannot be undone."
+)]
+pub struct GoLive {
+    /// The copy's id or slug
+    tenant: String,
+    /// The copy's slug, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Serialize)]
+struct LiveTenant {
+    tenant_id: String,
+    slug: String,
+}
+
+impl Show for LiveTenant {
+    fn page(&self) -> Page {
+        output::pairs([("live tenant", self.slug.clone())])
+    }
+}
+
+#[derive(Serialize)]
+struct TenantCopy {
+    tenant_id: String,
+    slug: String,
+    original_id: String,
+    original_slug: String,
+    masked: bool,
+    expire_time: Option<String>,
+    legal_hold: bool,
+    live: bool,
+}
+
+#[derive(Serialize)]
+struct Copies {
+    copies: Vec<TenantCopy>,
+}
+
+impl From<v1::TenantCopy> for TenantCopy {
+    fn from(copy: v1::TenantCopy) -> TenantCopy {
+        TenantCopy {
+            expire_time: copy.expire_time.is_some().then(|| time(copy.expire_time)),
+            tenant_id: copy.tenant_id,
+            slug: copy.slug,
+            original_id: copy.original_id,
+            original_slug: copy.original_slug,
+            masked: copy.masked,
+            legal_hold: copy.legal_hold,
+            live: copy.live,
+        }
+    }
+}
+
+impl TenantCopy {
+    fn expiry(&self) -> String {
+        match (&self.expire_time, self.legal_hold) {
+            (None, _) if self.live => "never; it has gone live".to_owned(),
+            (None, _) => "never".to_owned(),
+            (Some(at), false) => to_the_second(at),
+            (Some(at), true) => format!("{}, but not under its legal hold", to_the_second(at)),
+        }
+    }
+}
+
+impl Show for TenantCopy {
+    fn page(&self) -> Page {
+        format!("{} expires: {}", self.slug, self.expiry()).into()
+    }
+}
+
+impl Show for Copies {
+    fn page(&self) -> Page {
+        let rows = self.copies.iter().map(|copy| {
+            let original =
+                if copy.original_slug.is_empty() { &copy.original_id } else { &copy.original_slug };
+            let masked = if copy.masked { "yes" } else { "no" };
+            vec![copy.slug.clone(), original.clone(), masked.to_owned(), copy.expiry()]
+        });
+        table(["COPY", "OF", "MASKED", "EXPIRES"].map(col), rows).or("no copies")
+    }
+
+    fn lines(&self) -> Vec<String> {
+        output::lines(&self.copies)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.copies.iter().map(|copy| copy.slug.clone()).collect()
+    }
+}
+
+pub async fn list(session: &Session) -> Result<(), Failure> {
+    let (mut copies, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request = v1::ListCopiesRequest { page_size: 1000, page_token, read: None };
+        let page = session.api()?.masks().list_copies(session.ask(request)).await;
+        let page = page.map_err(refused("the copies cannot be listed"))?.into_inner();
+        copies.extend(page.copies.into_iter().map(TenantCopy::from));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            copies.sort_by(|a, b| a.slug.cmp(&b.slug));
+            return session.print(&Copies { copies });
+        }
+    }
+}
+
+pub async fn expire(args: Expire, session: &Session) -> Result<(), Failure> {
+    let slug = super::get(session, &args.tenant).await?.0.slug;
+    let confirmation = Confirmation {
+        expected: &slug,
+        stays: format!("the expiry of {slug} was not changed"),
+        warning: format!("{slug} will be deleted without a final backup"),
+    };
+    let request = v1::SetCopyExpiryRequest {
+        confirm: match args.never {
+            true => String::new(),
+            false => confirmed(args.confirm, &confirmation, args.trial)?,
+        },
+        request_id: session.request_id(),
+        tenant: args.tenant,
+        expire_after: args.after.map(duration),
+        validate_only: args.trial.dry_run,
+        go_live: false,
+    };
+    let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
+    let copy = response.map_err(refused(confirmation.stays))?.into_inner().copy;
+    let would = format!("the expiry of {slug} would be changed");
+    args.trial.print(session, would, TenantCopy::from(copy.unwrap_or_default()))
+}
+
+pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
+    let tenant = super::get(session, &args.tenant).await?.0;
+    let (tenant_id, slug) = (tenant.id, tenant.slug);
+    let confirmation = Confirmation {
+        expected: &slug,
+        stays: format!("{slug} did not go live"),
+        warning: format!("jobs will run in {slug}, and may contact the people in its data"),
+    };
+    check_cluster_version(session, RELEASE_0_3, &confirmation.stays).await?;
+    let request = v1::SetCopyExpiryRequest {
+        confirm: confirmed(args.confirm, &confirmation, args.trial)?,
+        request_id: session.request_id(),
+        tenant: tenant_id.clone(),
+        expire_after: None,
+        validate_only: args.trial.dry_run,
+        go_live: true,
+    };
+    let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
+    response.map_err(refused(confirmation.stays))?;
+    args.trial.print(session, format!("{slug} would go live"), LiveTenant { tenant_id, slug })
+}
+
+/// An older registry would ignore the expiry of a plain copy, and keep it.
+pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), Failure> {
+    let request = v1::ListCopiesRequest { page_size: 1, ..Default::default() };
+    let listed = session.api()?.masks().list_copies(session.ask(request)).await;
+    listed.map_err(refused(not_done))?;
+    check_cluster_version(session, RELEASE_0_2, not_done).await
+}
+
+/// Until the cluster has this version, the next call may reach an older node.
+async fn check_cluster_version(session: &Session, needed: u32, not_done: &str) -> Result<(), Failure> {
+    match session.cluster_version().await? >= needed {
+        true => Ok(()),
+        false => Err(too_old(not_done)),
+    }
+}

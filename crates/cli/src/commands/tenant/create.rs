@@ -1,0 +1,266 @@
+//! `reeve tenant create`: starts the operation that onboards a tenant.
+
+use std::collections::HashMap;
+
+use clap::{Args, ValueEnum};
+use reeve_client::v1::{self, ErrorReason, claim::Kind};
+use reeve_convert as convert;
+use reeve_domain::tenant::Setting;
+
+use super::views::Tenant as Shown;
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::PriorityArgs;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome, WaitArgs};
+
+pub(super) const DEFAULT_CHANNEL: &str = "ehr";
+
+/// Create a tenant and its database
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
+)]
+pub struct Create {
+    /// a-z, 0-9 and '-', 1 to 40 characters
+    pub slug: String,
+    /// Home region, where its data is stored
+    #[arg(long, value_name = "REGION")]
+    region: String,
+    /// Other regions that may hold its data
+    #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
+    allow_region: Vec<String>,
+    /// Domains that route to this tenant
+    #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
+    domain: Vec<String>,
+    /// Request headers that route to this tenant
+    #[arg(long, value_name = "NAME: VALUE")]
+    header: Vec<String>,
+    /// Token (JWT) subjects that route to this tenant
+    #[arg(long, value_name = "ISSUER|SUBJECT")]
+    subject: Vec<String>,
+    /// Schema channel: the set of migrations to apply
+    #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
+    pub channel: String,
+    /// Schema version: its name in a pushed channel, such as V3, or its number; the newest by default
+    #[arg(long, value_name = "VERSION")]
+    schema_version: Option<String>,
+    /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
+    #[arg(long, value_name = "LOCALE")]
+    pub locale: Option<String>,
+    /// Place it on a group whose primary is in this zone
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
+    /// Keep it only on members that are encrypted at rest, or attested to be
+    #[arg(long)]
+    require_encryption: bool,
+    /// Display name
+    #[arg(long, value_name = "TEXT")]
+    display_name: Option<String>,
+    /// Share a PostgreSQL instance with other tenants, or use a dedicated one
+    #[arg(long, value_enum, default_value_t = Class::Shared)]
+    class: Class,
+    /// IP ranges that may connect; by default the fleet's allowlist
+    #[arg(long, value_delimiter = ',', value_name = "CIDRS")]
+    allow: Vec<String>,
+    /// Connection limit, in total for the tenant's roles
+    #[arg(long, value_name = "N")]
+    connections: Option<u32>,
+    /// Labels
+    #[arg(long, value_delimiter = ',', value_parser = label, value_name = "NAME=VALUE")]
+    label: Vec<(String, String)>,
+    /// A setting for its services: true, false, a whole number, or text ("900" in double quotes is text)
+    #[arg(long, value_parser = super::set::setting::pair, value_name = "NAME=VALUE")]
+    setting: Vec<(String, Setting)>,
+    #[command(flatten)]
+    pub trial: DryRunArgs,
+    #[command(flatten)]
+    order: PriorityArgs,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Class {
+    Shared,
+    Dedicated,
+}
+
+impl From<Class> for v1::tenant::Class {
+    fn from(class: Class) -> v1::tenant::Class {
+        match class {
+            Class::Shared => v1::tenant::Class::Shared,
+            Class::Dedicated => v1::tenant::Class::Dedicated,
+        }
+    }
+}
+
+impl Create {
+    /// The number of `--schema-version`.
+    pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
+        match &self.schema_version {
+            Some(version) => Ok(Some(
+                crate::commands::schema::version_number(session, &self.channel, version, true).await?,
+            )),
+            None => Ok(None),
+        }
+    }
+}
+
+pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
+    let version = args.version(session).await?.unwrap_or(0);
+    match start(&args, version, None, session).await? {
+        Some(operation) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
+        None => Ok(()),
+    }
+}
+
+/// Starts the onboarding. A dry run prints its result, and returns `None`.
+pub async fn start(
+    args: &Create,
+    version: u32,
+    import: Option<v1::Import>,
+    session: &Session,
+) -> Result<Option<v1::Operation>, Failure> {
+    let order = v1::CreateTenantRequest { import, ..order(args, version, session.request_id())? };
+    let answer = session.api()?.tenants().create_tenant(session.ask(order)).await;
+    let answer = answer.map_err(|status| not_created(status, &args.slug))?.into_inner();
+    match answer.tenant.filter(|_| args.trial.dry_run) {
+        Some(tenant) => {
+            let would = format!("{} would be created", args.slug);
+            args.trial.print(session, would, Shown::from(unborn(tenant)))?;
+            Ok(None)
+        }
+        None => wait::started(answer.operation).map(Some),
+    }
+}
+
+fn not_created(status: tonic::Status, slug: &str) -> Failure {
+    let failure = Failure::from(status).doing(format!("{slug} was not created"));
+    match (failure.reason, failure.field.as_deref()) {
+        (Some(ErrorReason::ClaimTaken), Some("slug")) => failure
+            .fix(format!("`reeve tenant get {slug}` shows it, and `reeve tenant set {slug}` changes it")),
+        _ => failure,
+    }
+}
+
+/// Its ids are drawn when it is made.
+fn unborn(tenant: v1::Tenant) -> v1::Tenant {
+    v1::Tenant {
+        id: String::new(),
+        etag: String::new(),
+        current_operation: String::new(),
+        create_time: None,
+        update_time: None,
+        placement: tenant.placement.map(|placement| v1::Placement { database: String::new(), ..placement }),
+        ..tenant
+    }
+}
+
+pub(crate) fn order(
+    args: &Create,
+    schema_version: u32,
+    request_id: String,
+) -> Result<v1::CreateTenantRequest, Failure> {
+    let mut allowed = vec![args.region.clone()];
+    allowed.extend(args.allow_region.iter().filter(|region| **region != args.region).cloned());
+    let class = v1::tenant::Class::from(args.class);
+    Ok(v1::CreateTenantRequest {
+        request_id,
+        slug: args.slug.clone(),
+        display_name: args.display_name.clone().unwrap_or_else(|| args.slug.clone()),
+        region_policy: Some(v1::RegionPolicy { home: args.region.clone(), allowed }),
+        class: class.into(),
+        claims: claims(args)?,
+        schema: Some(v1::SchemaPolicy {
+            channel: args.channel.clone(),
+            target_version: schema_version,
+            ..Default::default()
+        }),
+        allowlist_cidrs: args.allow.clone(),
+        limits: args.connections.map(|connections| v1::Limits { connections }),
+        settings: (!args.setting.is_empty())
+            .then(|| convert::settings(&args.setting.iter().cloned().collect())),
+        labels: args.label.iter().cloned().collect::<HashMap<_, _>>(),
+        validate_only: args.trial.dry_run,
+        turn: args.order.wire(),
+        locale: args.locale.clone().unwrap_or_default(),
+        zone: args.zone.clone().unwrap_or_default(),
+        require_encryption: args.require_encryption,
+        import: None,
+    })
+}
+
+fn claims(args: &Create) -> Result<Vec<v1::Claim>, Failure> {
+    let claims = crate::args::claim::from_flags([
+        ("--domain", Kind::Domain, &args.domain),
+        ("--header", Kind::Header, &args.header),
+        ("--subject", Kind::Subject, &args.subject),
+    ])?;
+    Ok(claims.iter().map(convert::claim).collect())
+}
+
+pub(crate) fn label(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.trim().is_empty() => {
+            Ok((name.trim().to_owned(), value.trim().to_owned()))
+        }
+        _ => Err(format!("{text:?} is not name=value")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct TestCli {
+        #[command(flatten)]
+        create: Create,
+    }
+
+    fn order_of(words: &[&str]) -> Result<v1::CreateTenantRequest, Failure> {
+        let words = TestCli::parse_from(["x"].iter().chain(words));
+        order(&words.create, 0, "r-1".into())
+    }
+
+    #[test]
+    fn words_become_an_order() {
+        let made = order_of(&[
+            "cho-ray",
+            "--region",
+            "vn",
+            "--allow-region",
+            "vn,sg",
+            "--domain",
+            "Cho-Ray.example,b.example",
+            "--header",
+            "X-Tenant: cho-ray",
+            "--schema",
+            "lab",
+            "--label",
+            "tier=1",
+            "--class",
+            "dedicated",
+        ]);
+        let made = made.unwrap();
+        let regions = made.region_policy.clone().unwrap();
+        assert_eq!((regions.home.as_str(), regions.allowed), ("vn", vec!["vn".to_owned(), "sg".to_owned()]));
+        assert_eq!(made.class(), v1::tenant::Class::Dedicated);
+        assert_eq!((made.request_id.as_str(), made.display_name.as_str()), ("r-1", "cho-ray"));
+        assert_eq!(made.schema.unwrap().channel, "lab");
+        assert_eq!(made.labels["tier"], "1");
+        let keys: Vec<_> = made.claims.iter().map(|claim| (claim.kind(), claim.key.as_str())).collect();
+        assert_eq!(keys[0], (v1::claim::Kind::Domain, "cho-ray.example"));
+        assert_eq!(keys[1], (v1::claim::Kind::Domain, "b.example"));
+        assert_eq!(keys[2].0, v1::claim::Kind::Header);
+    }
+
+    #[test]
+    fn a_domain_that_is_none_is_usage() {
+        let refused = order_of(&["cho-ray", "--region", "vn", "--domain", "no spaces"]).unwrap_err();
+        assert_eq!(refused.exit, crate::failure::Exit::Usage);
+        assert!(label("tier").is_err() && label("=1").is_err());
+    }
+}

@@ -1,0 +1,292 @@
+//! `reeve tenant erase` and `reeve tenant erasure`: erases a deleted tenant, and prints the receipt.
+
+use clap::Args;
+use reeve_client::v1::{self, ErrorReason, erasure_entry};
+use serde::Serialize;
+
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::{Page, Show, col, pairs, table, time, to_the_second, wrap};
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome, WaitArgs};
+
+const NOT_ERASED: &str = "the tenant was not erased";
+
+/// Destroy what is left of a deleted tenant: its kept databases, backups and key
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nIt cannot be undone, and is refused under a legal hold. The receipt says what is gone, what remains until when, and what was not checked."
+)]
+pub struct Erase {
+    /// The deleted tenant's id or slug
+    tenant: String,
+    /// The tenant's slug, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    /// First delete and erase its unmasked copies and their copies, except those that have gone live
+    #[arg(long, conflicts_with = "no_wait")]
+    with_copies: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Print the receipt of an erased tenant, as of now
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant erasure cho-ray\n  reeve tenant erasure cho-ray -o json > receipt.json"
+)]
+pub struct Erasure {
+    /// The erased tenant's id or slug
+    tenant: String,
+}
+
+#[derive(Serialize)]
+struct Receipt {
+    tenant_id: String,
+    slug: String,
+    requested_by: String,
+    request_time: String,
+    operation_id: String,
+    entries: Vec<Entry>,
+    /// Those that still have a database or backups.
+    copies: Vec<TenantCopy>,
+}
+
+#[derive(Clone, Serialize)]
+struct TenantCopy {
+    tenant_id: String,
+    slug: String,
+    deleted: bool,
+    masked: bool,
+    gone_live: bool,
+}
+
+#[derive(Serialize)]
+struct Entry {
+    subject: String,
+    state: &'static str,
+    /// Since when it is gone, or until when it is expected to remain.
+    time: String,
+    detail: String,
+}
+
+impl From<v1::Erasure> for Receipt {
+    fn from(wire: v1::Erasure) -> Receipt {
+        let entries = wire.entries.into_iter().map(|entry| Entry {
+            state: match entry.state() {
+                erasure_entry::State::Gone => "gone",
+                erasure_entry::State::Remains => "remains",
+                erasure_entry::State::NotChecked | erasure_entry::State::Unspecified => "not checked",
+            },
+            subject: entry.subject,
+            time: time(entry.time),
+            detail: entry.detail,
+        });
+        let copies = wire.copies.into_iter().map(|copy| TenantCopy {
+            tenant_id: copy.tenant_id,
+            slug: copy.slug,
+            deleted: copy.deleted,
+            masked: copy.masked,
+            gone_live: copy.gone_live,
+        });
+        Receipt {
+            copies: copies.collect(),
+            tenant_id: wire.tenant_id,
+            slug: wire.slug,
+            requested_by: wire.actor,
+            request_time: time(wire.request_time),
+            operation_id: wire.operation_id,
+            entries: entries.collect(),
+        }
+    }
+}
+
+impl Receipt {
+    /// What must be typed to confirm.
+    fn name(&self) -> &str {
+        if self.slug.is_empty() { &self.tenant_id } else { &self.slug }
+    }
+}
+
+impl Show for Receipt {
+    fn page(&self) -> Page {
+        let rows = self.entries.iter().map(|entry| {
+            let state = match (entry.state, entry.time.get(..10)) {
+                ("remains", Some(date)) => format!("remains until {date}"),
+                (state, _) => state.to_owned(),
+            };
+            vec![entry.subject.clone(), state, entry.detail.clone()]
+        });
+        let head = pairs([
+            ("tenant", self.slug.clone()),
+            ("id", self.tenant_id.clone()),
+            ("requested by", self.requested_by.clone()),
+            ("requested at", to_the_second(&self.request_time)),
+        ]);
+        head.and(table([col("WHAT"), col("STATE"), wrap("DETAIL")], rows))
+    }
+}
+
+pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure> {
+    let mut erasures = session.api()?.erasures();
+    let refused = |status: tonic::Status| Failure::from(status).doing(NOT_ERASED);
+    let mut request = v1::EraseTenantRequest {
+        request_id: session.request_id(),
+        tenant: args.tenant,
+        confirm: args.confirm.clone().unwrap_or_default(),
+        validate_only: true,
+    };
+    if args.trial.dry_run || args.confirm.is_none() || args.with_copies {
+        let tried = erasures.erase_tenant(session.ask(request.clone())).await;
+        let receipt = Receipt::from(tried.map_err(refused)?.into_inner().erasure.unwrap_or_default());
+        let mut copies = receipt.copies.clone();
+        copies.retain(|copy| args.with_copies && !copy.masked && !copy.gone_live);
+        for copy in &copies {
+            check_copy(session, copy).await.map_err(|failure| {
+                failure.doing(format!("nothing was erased, because copy {} cannot be", copy.slug))
+            })?;
+        }
+        let also = match copies.is_empty() {
+            true => String::new(),
+            false => format!(", with its copies {}", slugs(&copies)),
+        };
+        let name = receipt.name().to_owned();
+        if args.trial.dry_run {
+            return args.trial.print(session, format!("{name} would be erased{also}"), receipt);
+        }
+        let confirmation = Confirmation {
+            expected: &name,
+            stays: NOT_ERASED.to_owned(),
+            warning: format!(
+                "this destroys every backup of {name} ({}) and its key{also}",
+                receipt.tenant_id
+            ),
+        };
+        request.confirm = confirmed(args.confirm, &confirmation, args.trial)?;
+        request.tenant = receipt.tenant_id;
+        erase_copies(session, &copies).await?;
+    }
+    request.validate_only = false;
+    let started = erasures.erase_tenant(session.ask(request)).await;
+    let operation = started.map_err(refused)?.into_inner().operation;
+    if args.wait.no_wait {
+        return wait::answer(session, operation, &args.wait, ExpectedOutcome::Done).await;
+    }
+    let id = wait::started(operation)?.id;
+    session.say(&format!("{id}  (reeve op watch {id})"));
+    let ended = wait::until_ended(session, &id).await?;
+    print(session, ended.tenant_id.clone()).await?;
+    wait::verdict(&ended, ExpectedOutcome::Done).map_err(|failure| {
+        failure.fix("what was erased stays erased; remove the cause, and run `reeve tenant erase` again")
+    })
+}
+
+/// Tries what [`erase_copy`] does, so that a legal hold or a policy stops the command before anything is destroyed.
+async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
+    if !copy.deleted {
+        delete_copy(session, copy, true).await?;
+    }
+    match request_erasure(session, copy, None).await {
+        // Policies are evaluated before the tenant's state.
+        Err(failure) if !copy.deleted && failure.reason == Some(ErrorReason::WrongState) => Ok(()),
+        tried => tried.map(drop),
+    }
+}
+
+/// Each deletion and erasure is a call of its own, which policies judge and the copy's audit chain records. The
+/// tenant comes last, so that repeating the command after an approval does not need the tenant's approval again.
+async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
+    let mut waiting: Option<Failure> = None;
+    for copy in copies {
+        let erased = erase_copy(session, copy).await;
+        match erased
+            .map_err(|failure| failure.doing(format!("copy {} and the tenant were not erased", copy.slug)))
+        {
+            Ok(()) => session.say(&format!("copy {} was erased", copy.slug)),
+            // All approvals are requested in one run.
+            Err(failure) if failure.reason == Some(ErrorReason::ApprovalRequired) => {
+                if let Some(earlier) = waiting.replace(failure) {
+                    session.complain(&format!("{}: {}", earlier.what, earlier.why));
+                }
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    waiting.map_or(Ok(()), Err)
+}
+
+async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
+    if !copy.deleted {
+        finish(session, delete_copy(session, copy, false).await?).await?;
+        session.say(&format!(
+            "copy {} was deleted; until it is erased, `reeve tenant undelete` brings it back",
+            copy.slug
+        ));
+    }
+    // The registry forgets the slug of a tenant without backups, and then wants its id.
+    let tried = request_erasure(session, copy, None).await?;
+    let receipt = Receipt::from(tried.erasure.unwrap_or_default());
+    finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await
+}
+
+async fn delete_copy(
+    session: &Session,
+    copy: &TenantCopy,
+    validate_only: bool,
+) -> Result<Option<v1::Operation>, Failure> {
+    let request = v1::DeleteTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: copy.tenant_id.clone(),
+        confirm: copy.slug.clone(),
+        // Its erasure may still be rejected. The final backup then lets it be undeleted.
+        skip_drill: true,
+        validate_only,
+        ..Default::default()
+    };
+    let response = session.api()?.tenants().delete_tenant(session.ask(request)).await?;
+    Ok(response.into_inner().operation)
+}
+
+/// A dry run, unless it is confirmed.
+async fn request_erasure(
+    session: &Session,
+    copy: &TenantCopy,
+    confirm: Option<&str>,
+) -> Result<v1::EraseTenantResponse, Failure> {
+    let request = v1::EraseTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: copy.tenant_id.clone(),
+        confirm: confirm.unwrap_or_default().to_owned(),
+        validate_only: confirm.is_none(),
+    };
+    Ok(session.api()?.erasures().erase_tenant(session.ask(request)).await?.into_inner())
+}
+
+async fn finish(session: &Session, operation: Option<v1::Operation>) -> Result<(), Failure> {
+    let ended = wait::quietly(session, &wait::started(operation)?.id).await?;
+    wait::verdict(&ended, ExpectedOutcome::Done)
+}
+
+fn slugs(copies: &[TenantCopy]) -> String {
+    copies.iter().map(|copy| copy.slug.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+pub(crate) async fn erasure(args: Erasure, session: &Session) -> Result<(), Failure> {
+    print(session, args.tenant).await
+}
+
+async fn print(session: &Session, tenant: String) -> Result<(), Failure> {
+    let request = session.ask(v1::GetErasureRequest { tenant });
+    let response = session.api()?.erasures().get_erasure(request).await?;
+    let receipt = Receipt::from(response.into_inner().erasure.unwrap_or_default());
+    session.print(&receipt)?;
+    let mut unmasked = receipt.copies;
+    unmasked.retain(|copy| !copy.masked);
+    if !unmasked.is_empty() {
+        session.complain(&format!("warning: these copies still hold its rows: {}", slugs(&unmasked)));
+    }
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! `reeve tenant delete`: starts the operation that drops a tenant's database and roles.
+
+pub(crate) mod erase;
+pub(crate) mod hold;
+pub(crate) mod undelete;
+
+use clap::Args;
+use reeve_client::v1;
+
+use super::get;
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::commands::cdc::effects::Change;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::wait::{ExpectedOutcome, WaitArgs};
+
+/// Delete a tenant and its database, after a final backup
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost.\n\nIf its group is lost, that is fenced with no agent reporting, --no-backup gives the tenant up: its names are free at once, and its database stays on the lost hosts."
+)]
+pub struct Delete {
+    /// The tenant's id or slug
+    tenant: String,
+    /// The tenant's slug, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    /// Take no final backup: what was written since its last backup is lost
+    #[arg(long)]
+    no_backup: bool,
+    /// Take the final backup, but do not restore it to a scratch database first: an undelete may then fail
+    #[arg(long, conflicts_with = "no_backup")]
+    no_drill: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    scheduling: SchedulingArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
+    let (tenant, _) = get(session, &args.tenant).await?;
+    let (slug, id) = (&tenant.slug, &tenant.id);
+    let summary = crate::commands::backup::summary_of(session, id).await?;
+    let store = Some(&summary.store).filter(|store| !store.is_empty());
+    let takes_backup = store.is_some() && !args.no_backup;
+    let group = tenant.placement.as_ref().map_or("", |placement| &placement.group);
+    let is_lost = crate::commands::group::evacuation::recover::is_lost(session, group).await;
+    let give_up = is_lost && args.no_backup;
+    if is_lost && !give_up {
+        session.say(&format!("group {group} is fenced and does not report, so the deletion will wait for it; if it is lost, add --no-backup"));
+    }
+    let (warning, how) = match store {
+        _ if give_up => (
+            format!(
+                "this gives up {slug} ({id}), whose group {group} is lost; its database is not dropped from that group's hosts"
+            ),
+            "without its lost group",
+        ),
+        Some(store) if takes_backup && args.no_drill => (
+            format!(
+                "this deletes {slug} ({id}) after a final backup to store {store}, without checking that it restores"
+            ),
+            "after a final backup that is only read back",
+        ),
+        Some(store) if takes_backup => (
+            format!(
+                "this deletes {slug} ({id}) after a final backup to store {store}, which `reeve tenant undelete` restores"
+            ),
+            "after a final backup",
+        ),
+        Some(_) => (format!("this deletes {slug} ({id}) without a final backup"), "without a final backup"),
+        None => (
+            format!("this destroys all data of {slug} ({id}) permanently: it has no backup store"),
+            "with all its data",
+        ),
+    };
+    let also = replaced_warning(&tenant, &summary);
+    let is_prompted = args.confirm.is_none();
+    let stake = Confirmation {
+        expected: &tenant.slug,
+        stays: format!("{} was not deleted", tenant.slug),
+        warning: format!("{warning}{also}"),
+    };
+    let confirm = confirmed(args.confirm, &stake, args.trial)?;
+    let request = v1::DeleteTenantRequest {
+        request_id: session.request_id(),
+        tenant: tenant.id.clone(),
+        etag: tenant.etag.clone(),
+        confirm,
+        validate_only: args.trial.dry_run,
+        turn: args.scheduling.wire(),
+        skip_backup: args.no_backup,
+        skip_drill: args.no_drill,
+        give_up,
+    };
+    let answer = session.api()?.tenants().delete_tenant(session.ask(request)).await;
+    let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
+    if !is_prompted && !args.trial.dry_run {
+        session.say(&stake.warning);
+    }
+    let streams = Change::Delete(&tenant.id).clauses(session, args.trial).await;
+    let would = format!("{slug} would be deleted, {how}{also}{streams}");
+    let operation = answer.into_inner().operation;
+    let ended = args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
+    ended.await.map_err(|failure| match failure.exit {
+        Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
+            "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only the load failed, \
+             or with --no-backup",
+        ),
+        Exit::RolledBack if takes_backup => {
+            failure.fix("the tenant is unchanged; correct that and try again, or delete it with --no-backup")
+        }
+        _ => failure,
+    })
+}
+
+/// Replaced databases on the tenant's group are dropped with it. Those on other groups stay until they expire.
+fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String {
+    let group = tenant.placement.as_ref().map(|placement| &placement.group);
+    let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);
+    match dropped.count() {
+        0 => String::new(),
+        1 => "; its replaced database is dropped permanently".to_owned(),
+        count => format!("; its {count} replaced databases are dropped permanently"),
+    }
+}

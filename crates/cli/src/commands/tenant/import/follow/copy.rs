@@ -1,0 +1,316 @@
+//! Copies the source and follows it, until the operation has ended or something fails. [`super::ending`] cleans up.
+
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_client::v1;
+use reeve_client::v1::operation::State;
+use reeve_database::Error;
+use reeve_database::online::follow::{self, Follow};
+use reeve_database::online::publication;
+use reeve_database::online::slot::{self, Start};
+use reeve_database::online::source::APPLICATION_NAME;
+use reeve_database::progress::Progress;
+use reeve_domain::machine::operation::Goal;
+use sqlx::{Connection as _, PgConnection};
+use tokio::time::{Instant, sleep};
+
+use super::super::{Import, history_table};
+use super::FollowArgs;
+use super::closing::Closer;
+use super::history::History;
+use super::source::{Foreign, failed, refused};
+use super::switch::{self, ImportSwitch};
+use super::target::Target;
+use crate::commands::tenant::create;
+use crate::commands::tenant::import::dump::Dump;
+use crate::failure::Failure;
+use crate::output::bytes;
+use crate::session::Session;
+use crate::wait;
+
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(200);
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+/// Of the watch's rounds, one in so many checks the schema.
+const ROUNDS_PER_SCHEMA_CHECK: u64 = 5;
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
+const SNAPSHOT_ATTEMPTS: u32 = 10;
+/// How long a step after the switch may take, while the source is closed.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// Whether a session of the import waits for a lock behind a statement that waits for this session.
+const IS_DEADLOCKED: &str = "SELECT EXISTS (SELECT FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) AS ahead \
+    WHERE NOT l.granted AND l.mode = 'AccessShareLock' AND $2 = ANY (pg_blocking_pids(ahead)) \
+    AND l.pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = $1))";
+
+/// How far the import has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Uploading,
+    Loading,
+    Following,
+    /// The agent may have received the message that lets the operation succeed.
+    Confirmed,
+}
+
+/// One import, with what is needed to end it at any moment.
+pub(super) struct Run<'a> {
+    pub(super) foreign: &'a Foreign,
+    pub(super) closer: &'a Closer<'a>,
+    pub(super) session: &'a Session,
+    pub(super) slug: String,
+    pub(super) args: FollowArgs,
+    pub(super) operation: OnceLock<String>,
+    stage: Mutex<Stage>,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(
+        foreign: &'a Foreign,
+        closer: &'a Closer<'a>,
+        import: &Import,
+        session: &'a Session,
+    ) -> Run<'a> {
+        Run {
+            foreign,
+            closer,
+            session,
+            slug: import.create.slug.clone(),
+            args: import.following,
+            operation: OnceLock::new(),
+            stage: Mutex::new(Stage::Uploading),
+        }
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        *self.stage.lock()
+    }
+
+    /// The operation as it is. `None` if it has not begun, or no node answers.
+    pub(super) async fn look(&self) -> Option<v1::Operation> {
+        let request = self
+            .session
+            .ask(v1::GetOperationRequest { operation: self.operation.get()?.clone(), read: None });
+        let mut operations = self.session.api().ok()?.operations();
+        let response = tokio::time::timeout(CALL_TIMEOUT, operations.get_operation(request)).await;
+        response.ok()?.ok()?.into_inner().operation
+    }
+
+    /// Returns the operation once it has ended.
+    pub(super) async fn copy(
+        &self,
+        import: &mut Import,
+        channel: &v1::SchemaChannel,
+    ) -> Result<v1::Operation, Failure> {
+        let table = history_table(channel);
+        let history = History::read(&mut *self.foreign.session.lock().await, &table).await;
+        let history = history.map_err(failed)?;
+        self.publish().await?;
+        let (start, dump, order) = self.begin_dump(import, channel).await?;
+        // From here on, `pg_dump` has its own locks.
+        let Start { connection, lsn, locks, .. } = start;
+        let _ = locks.close().await;
+
+        let work = async {
+            let operation =
+                wait::started(create::start(&import.create, 0, Some(order), self.session).await?)?;
+            let id = self.operation.get_or_init(|| operation.id.clone());
+            if operation.move_status.is_none() {
+                return Err(super::too_old(&self.slug));
+            }
+            self.session.say(&format!("{id}  (reeve op watch {id})"));
+            import.upload(dump, id, self.session).await?;
+            *self.stage.lock() = Stage::Loading;
+
+            let follow = async {
+                let (mut target, options) =
+                    Target::connect(self.session, self.endpoints().await?, lsn).await?;
+                *self.stage.lock() = Stage::Following;
+                let follow = Follow {
+                    source: self.foreign.source.clone(),
+                    connection: Some(connection),
+                    target: options,
+                    progress: Progress::default(),
+                    max_pause: self.args.switching.max_pause,
+                    transaction_wait: self.args.switching.transaction_wait.unwrap_or(TRANSACTION_WAIT),
+                    accept_differences: import.differences.accept_differences,
+                };
+                let (mut switch, permit, reports) = ImportSwitch::new(self, &history);
+                let proof = tokio::select! {
+                    failure = target.serve(reports) => return Err(failure),
+                    failure = switch::ask_registry(self, permit) => return Err(failure),
+                    proof = follow::run(follow, &mut switch) => proof.map_err(failed)?,
+                };
+                *self.stage.lock() = Stage::Confirmed;
+                let deadline = switch.closed_at().zip(self.args.switching.max_pause);
+                let confirm = async {
+                    target.finish(&proof).await;
+                    Ok(())
+                };
+                tokio::try_join!(confirm, self.activation(deadline)).map(drop)
+            };
+            let mut shown = pin!(wait::without_limit(self.session, id));
+            tokio::select! {
+                ended = &mut shown => return ended,
+                followed = follow => followed?,
+            }
+            shown.await
+        };
+        tokio::select! {
+            ended = work => ended,
+            failure = self.watch(lsn, &history) => Err(failure),
+        }
+    }
+
+    async fn publish(&self) -> Result<(), Failure> {
+        let progress = Progress::default();
+        let mut created = pin!(publication::create(&self.foreign.source, &progress));
+        let mut shown = String::new();
+        loop {
+            if let Ok(created) = tokio::time::timeout(WATCH_EVERY, &mut created).await {
+                return created.map(drop).map_err(failed);
+            }
+            let note = progress.report().note.replace(char::is_control, "?");
+            if note != shown {
+                self.session.say(&note);
+                shown = note;
+            }
+        }
+    }
+
+    /// Creates the slot, and starts `pg_dump` in its snapshot.
+    async fn begin_dump(
+        &self,
+        import: &mut Import,
+        channel: &v1::SchemaChannel,
+    ) -> Result<(Start, Dump, v1::Import), Failure> {
+        self.session.say("creating the slot, which waits for the server's open transactions");
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            let mut start = slot::begin(&self.foreign.source, true).await.map_err(failed)?;
+            let read = tokio::select! {
+                read = import.read(channel, Some(start.snapshot_id.clone()), self.session) => Some(read?),
+                found = self.deadlock(&mut start.locks) => found.map(|()| None)?,
+            };
+            match read {
+                Some((dump, order)) => return Ok((start, dump, order)),
+                None => {
+                    self.session
+                        .say("another session waits to lock a table, so pg_dump is ended and starts again");
+                    self.foreign.end_other_sessions().await?;
+                }
+            }
+        }
+        let why = format!("a table was locked just as the copy began, {SNAPSHOT_ATTEMPTS} times in a row");
+        Err(Failure::error("the dump cannot begin", why).fix("pause the job that truncates or locks it"))
+    }
+
+    /// Returns if `pg_dump` waits behind a statement, such as TRUNCATE, that waits for `locks`. PostgreSQL cannot see
+    /// that `locks` in turn waits for `pg_dump`.
+    async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), Failure> {
+        let pid: i32 =
+            sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
+        loop {
+            sleep(POLL_EVERY).await;
+            let query = sqlx::query_scalar(IS_DEADLOCKED).bind(APPLICATION_NAME).bind(pid);
+            if query.fetch_one(&mut *self.foreign.session.lock().await).await.map_err(refused)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the load has ended, and the agent listens again.
+    async fn endpoints(&self) -> Result<Vec<v1::Endpoint>, Failure> {
+        loop {
+            let operation = self.look().await.unwrap_or_default();
+            check_running(&operation)?;
+            let endpoints = operation.progress.clone().unwrap_or_default().transfer_endpoints;
+            if is_open(&operation, Goal::ReceiveChanges) && !endpoints.is_empty() {
+                return Ok(endpoints);
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Waits until the operation has ended, and limits the pause meanwhile. `limit` is its start and its longest length.
+    async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), Failure> {
+        let (mut seen, mut advanced) = (None, Instant::now());
+        loop {
+            let operation = self.look().await;
+            if let Some(operation) = &operation {
+                if wait::has_ended(operation) {
+                    return Ok(());
+                }
+                check_running(operation)?;
+                let open = operation.steps.iter().position(|step| step.state() == v1::step::State::Open);
+                // Its time depends on the materialized views. An agent that reports on it ends it if it stalls.
+                let is_finishing = is_open(operation, Goal::FinishCopy) && operation.progress.is_some();
+                if seen.replace(open) != Some(open) || is_finishing {
+                    advanced = Instant::now();
+                }
+            }
+            if limit.is_some_and(|(since, limit)| since.elapsed() > limit) {
+                return Err(Failure::error(
+                    "PAUSE_TOO_LONG: the tenant was not active within --max-pause",
+                    "",
+                ));
+            }
+            if advanced.elapsed() > STALL_MAX {
+                return Err(Failure::error(format!("the operation has not advanced for {STALL_MAX:?}"), ""));
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Returns when the source can no longer be followed, or must no longer be.
+    async fn watch(&self, lsn: u64, history: &History) -> Failure {
+        let mut round = 0;
+        while self.stage() < Stage::Confirmed {
+            match self.check_source(lsn, history, round).await {
+                Err(error) if self.stage() < Stage::Confirmed => return failed(error),
+                _ => sleep(WATCH_EVERY).await,
+            }
+            round += 1;
+        }
+        std::future::pending().await
+    }
+
+    async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), Error> {
+        // An idle session might be ended before the switch needs it.
+        self.closer.session.lock().await.ping().await?;
+        let (source, mut session) = (&self.foreign.source, self.foreign.session.lock().await);
+        let retained = slot::retained_bytes(source, &mut session).await?;
+        if retained > self.args.max_retained_wal {
+            let why = format!(
+                "the source kept {} of WAL for the import, which is more than --max-retained-wal; raise that if its disk \
+                 has the space, or import it when it takes fewer writes",
+                bytes(retained)
+            );
+            return Err(Error::permanent(slot::GAP, why));
+        }
+        history.check(&mut session).await?;
+        // Later the follower checks these. Until then, they save the rest of a load that is of no use.
+        if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
+            slot::check(source, &mut session, lsn).await?;
+            publication::check(source, &mut session).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails if the operation is being undone. It says why once it has ended.
+pub(super) fn check_running(operation: &v1::Operation) -> Result<(), Failure> {
+    match operation.state() {
+        State::Undoing | State::Undone | State::Stuck => {
+            Err(Failure::error(format!("{} is being undone", operation.id), operation.reason.clone()))
+        }
+        State::Unspecified | State::Queued | State::Running | State::Done => Ok(()),
+    }
+}
+
+fn is_open(operation: &v1::Operation, goal: Goal) -> bool {
+    let mut steps = operation.steps.iter();
+    steps.any(|step| step.name == goal.as_str() && step.state() == v1::step::State::Open)
+}

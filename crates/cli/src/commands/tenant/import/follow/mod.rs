@@ -1,0 +1,138 @@
+//! `--follow`: imports a live database while it takes writes, and closes it at the switch.
+//!
+//! ```text
+//! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
+//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
+//! ```
+//! The slot is temporary, so a command that is killed cannot fill the source's disk. It cannot be resumed either.
+
+mod closing;
+mod copy;
+mod ending;
+mod history;
+mod needs;
+mod signals;
+mod source;
+mod switch;
+mod target;
+mod url;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_domain::cluster::version::RELEASE_0_3;
+use serde::Serialize;
+
+use self::copy::Run;
+use self::signals::Signals;
+use self::source::Foreign;
+use self::url::Address;
+use super::Import;
+use crate::args::dry_run;
+use crate::args::moving::SwitchArgs;
+use crate::commands::tenant::create;
+use crate::failure::Failure;
+use crate::output::{Page, Show};
+use crate::session::Session;
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct FollowArgs {
+    /// Copy a live database while it takes writes, and close it at the switch. Needs PostgreSQL 13 or later
+    #[arg(long, conflicts_with_all = ["no_wait", "encoding"])]
+    follow: bool,
+    #[command(flatten)]
+    switching: SwitchArgs,
+    /// With --follow: give up if the source keeps more WAL than this for the import
+    #[arg(long, value_parser = crate::args::size::with_unit, default_value = "10GB", value_name = "SIZE", requires = "follow")]
+    max_retained_wal: u64,
+    /// Only remove what a killed --follow has left in the database --from; it needs no SLUG
+    #[arg(long)]
+    clean_up: bool,
+}
+
+impl FollowArgs {
+    /// Whether [`run`] handles the command.
+    pub(super) fn is_asked_for(&self) -> Result<bool, Failure> {
+        if !self.follow && !self.switching.is_default() {
+            let failure = Failure::usage("--switch, --max-pause and --transaction-wait need --follow", "");
+            return Err(failure.fix("add --follow, or leave them out"));
+        }
+        Ok(self.follow || self.clean_up)
+    }
+
+    pub(super) fn order(&self) -> v1::Import {
+        v1::Import { follow: self.follow, switch_mode: self.switching.mode().into(), ..Default::default() }
+    }
+}
+
+pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
+    let address = Address::parse(&import.from)?;
+    if import.following.clean_up {
+        return clean_up(&address, import.create.trial.dry_run, session).await;
+    }
+    check_order(&import, session).await?;
+    let channel = import.channel(session).await;
+    let foreign = Foreign::open(&address).await?;
+    let leftovers = foreign.leftovers().await?;
+    let closer = needs::check(&foreign, &import.following, &leftovers, session).await?;
+    if import.create.trial.dry_run {
+        // The trial reads the whole database, and must not keep a real import out meanwhile.
+        drop(closer);
+        drop(foreign);
+        let (dump, order) = import.read(&channel, None, session).await?;
+        return import.dry_run(dump, order, &channel, session).await;
+    }
+    foreign.remove_leftovers(&leftovers, session).await?;
+
+    let mut signals = Signals::catch()?;
+    let run = Run::new(&foreign, &closer, &import, session);
+    let ended = tokio::select! {
+        biased;
+        interrupted = signals.next() => Err(interrupted),
+        ended = Box::pin(run.copy(&mut import, &channel)) => ended,
+    };
+    ending::conclude(&run, ended).await
+}
+
+/// Lets the registry refuse the tenant before the source is touched.
+async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
+    // The caller may not be allowed to read the cluster's version.
+    if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
+        return Err(too_old(&import.create.slug));
+    }
+    let request = v1::CreateTenantRequest {
+        import: Some(import.following.order()),
+        validate_only: true,
+        ..create::order(&import.create, 0, reeve_client::request_id())?
+    };
+    let response = session.api()?.tenants().create_tenant(session.ask(request)).await;
+    response.map(drop).map_err(|status| import.refused(status.into()))
+}
+
+fn too_old(slug: &str) -> Failure {
+    Failure::too_old(format!("{slug} was not imported"), "--follow")
+}
+
+#[derive(Serialize)]
+struct Removed {
+    publications: Vec<String>,
+}
+
+impl Show for Removed {
+    fn page(&self) -> Page {
+        Page::from(match self.publications.is_empty() {
+            true => "nothing to remove".to_owned(),
+            false => "nothing of an import is left in the source".to_owned(),
+        })
+    }
+}
+
+async fn clean_up(address: &Address, is_dry_run: bool, session: &Session) -> Result<(), Failure> {
+    let foreign = Foreign::open(address).await?;
+    let publications = foreign.leftovers().await?;
+    if is_dry_run && !publications.is_empty() {
+        let would = format!("the publication {} would be removed", publications.join(", "));
+        return dry_run::tell(session, would, Removed { publications });
+    }
+    foreign.remove_leftovers(&publications, session).await?;
+    session.print(&Removed { publications })
+}

@@ -1,0 +1,92 @@
+//! The connection to the step `receive_changes`, and a loopback port whose sessions it carries to the side database.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use prost::Message;
+use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
+use reeve_client::v1;
+use reeve_database::online::import::{DONE, PROGRESS, START};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use zeroize::Zeroizing;
+
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::transfer;
+
+/// How long the agent may take to verify that the copy is complete.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) struct Target {
+    tunnel: Tunnel,
+    listener: TcpListener,
+}
+
+impl Target {
+    /// `lsn` is that of the dump. Returns how to log in to the side database, which works while [`Target::serve`] runs.
+    pub(super) async fn connect(
+        session: &Session,
+        endpoints: Vec<v1::Endpoint>,
+        lsn: u64,
+    ) -> Result<(Target, PgConnectOptions), Failure> {
+        let cannot_listen =
+            |error: std::io::Error| Failure::error("cannot listen on a loopback port", error.to_string());
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(cannot_listen)?;
+        let port = listener.local_addr().map_err(cannot_listen)?.port();
+        let connection = transfer::dial(&transfer::connector(session)?, endpoints).await?;
+        let _ = connection.get_ref().0.set_nodelay(true);
+        let mut tunnel = Tunnel::new(connection);
+        tunnel.send(&[&[START][..], &lsn.to_be_bytes()].concat()).await;
+        let Some(Event::Message(answer)) = tunnel.recv().await else {
+            return Err(lost());
+        };
+        let answer = Zeroizing::new(answer);
+        let login = str::from_utf8(&answer).ok().and_then(|text| text.split_once('\n'));
+        let (name, password) = login.ok_or_else(lost)?;
+        let options = PgConnectOptions::new_without_pgpass()
+            .host("127.0.0.1")
+            .port(port)
+            .ssl_mode(PgSslMode::Disable)
+            .database(name)
+            .username(name)
+            .password(password);
+        Ok((Target { tunnel, listener }, options))
+    }
+
+    /// Carries sessions and reports. It returns only when the connection has ended.
+    pub(super) async fn serve(&mut self, mut reports: watch::Receiver<v1::MoveProgress>) -> Failure {
+        let mut sessions = JoinSet::new();
+        loop {
+            tokio::select! {
+                Ok((mut socket, _)) = self.listener.accept() => if let Some(mut stream) = self.tunnel.open().await {
+                    let _ = socket.set_nodelay(true);
+                    sessions.spawn(async move { tokio::io::copy_bidirectional(&mut socket, &mut stream).await });
+                },
+                Ok(()) = reports.changed() => {
+                    let message = [vec![PROGRESS], reports.borrow_and_update().encode_to_vec()].concat();
+                    self.tunnel.send(&message).await;
+                }
+                Some(_) = sessions.join_next() => {}
+                _ = self.tunnel.recv() => return lost(),
+            }
+        }
+    }
+
+    /// Lets the step succeed. The operation says whether it has.
+    pub(super) async fn finish(mut self, proof: &[String]) {
+        let mut message = [vec![DONE], proof.join("\n").into_bytes()].concat();
+        message.truncate(FRAME_BYTES_MAX);
+        let closed = async {
+            self.tunnel.send(&message).await;
+            self.tunnel.recv().await
+        };
+        let _ = tokio::time::timeout(VERIFY_TIMEOUT, closed).await;
+    }
+}
+
+fn lost() -> Failure {
+    Failure::error("the connection to the agent was lost", "").fix("run the command again")
+}

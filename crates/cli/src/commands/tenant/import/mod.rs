@@ -1,0 +1,322 @@
+//! `reeve tenant import`: creates a tenant from a dump, or from a live PostgreSQL database.
+//!
+//! `pg_dump` runs on this machine, so a database host never connects to an address that a user names.
+
+mod dump;
+mod follow;
+mod pg_dump;
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1::{self, ErrorReason};
+use reeve_schema::roles::RoleMap;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot};
+
+use self::dump::properties::Properties;
+use self::dump::{Dump, Encoding};
+use self::pg_dump::PgDump;
+use super::create::{self, Create};
+use crate::args::differences::DifferencesArgs;
+use crate::commands::schema::trial;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
+use crate::wait::{self, ExpectedOutcome};
+
+/// Frames that wait for the network.
+const FRAMES_AHEAD: usize = 4;
+/// How long the rollback of a refused import is waited for, so that its slug is free for the next try.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Create a tenant from a dump, or from a live PostgreSQL database
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "reeve tenant import [OPTIONS] --from <FILE|URL> --region <REGION> <SLUG>",
+    mut_arg("slug", unless_cleaning_up),
+    mut_arg("region", unless_cleaning_up),
+    mut_arg("schema_version", |arg| arg.help(
+        "The version of the channel that the database is at, by number or name; by default read from its migration history"
+    )),
+    mut_arg("locale", |arg| arg.help(
+        "ICU locale by which its database sorts text, such as vi-VN, or C for code points; by default the dump's"
+    )),
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads all of it, loads it without its rows into a scratch database, and says what would not be kept. A live database is read with this machine's pg_dump. Without --follow it is not changed, and what is written to it afterwards is not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. It must keep running until then; if it is stopped, the import is undone."
+)]
+pub struct Import {
+    /// A dump in any of pg_dump's formats, also gzipped; - for standard input; or a postgresql:// URL
+    #[arg(long, value_name = "FILE|URL")]
+    from: String,
+    /// The encoding of the text in a SQL_ASCII database, such as WIN1252; UTF-8 by default
+    #[arg(long, value_parser = Encoding::parse)]
+    encoding: Option<Encoding>,
+    /// A PostgreSQL setting of its database, such as timezone=Europe/Berlin, in place of the dump's; NAME= leaves one out
+    #[arg(long, value_parser = create::label, value_name = "NAME=VALUE")]
+    database_setting: Vec<(String, String)>,
+    #[command(flatten)]
+    following: follow::FollowArgs,
+    #[command(flatten)]
+    differences: DifferencesArgs,
+    #[command(flatten)]
+    create: Create,
+}
+
+/// `--clean-up` needs only the source.
+fn unless_cleaning_up(arg: clap::Arg) -> clap::Arg {
+    arg.required(false).required_unless_present("clean_up").default_value_if("clean_up", "true", "")
+}
+
+pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
+    if import.following.is_asked_for()? {
+        return Box::pin(follow::run(import, session)).await;
+    }
+    let channel = import.channel(session).await;
+    let (dump, order) = import.read(&channel, None, session).await?;
+    if import.create.trial.dry_run {
+        return import.dry_run(dump, order, &channel, session).await;
+    }
+    let operation = wait::started(create::start(&import.create, 0, Some(order), session).await?)?;
+    import.upload(dump, &operation.id, session).await?;
+    wait::answer(session, Some(operation), &import.create.wait, ExpectedOutcome::Done).await
+}
+
+impl Import {
+    /// The caller may not be allowed to read channels. The agent then checks the history when it arrives.
+    async fn channel(&self, session: &Session) -> v1::SchemaChannel {
+        let channel = crate::commands::schema::get(session, &self.create.channel).await;
+        channel.unwrap_or_default()
+    }
+
+    /// Reads the dump's definitions and history, and says what will not be kept.
+    async fn read(
+        &mut self,
+        channel: &v1::SchemaChannel,
+        snapshot: Option<String>,
+        session: &Session,
+    ) -> Result<(Dump, v1::Import), Failure> {
+        let (from, encoding, table) = (self.from.clone(), self.encoding, history_table(channel));
+        let dump = on_thread(move || open(&from, snapshot.as_deref(), encoding, &table))
+            .await
+            .map_err(|failure| self.refused(failure))?;
+
+        let properties = Properties::of(&dump, self.create.locale.as_deref(), &self.database_setting);
+        if let Some(locale) = &properties.locale {
+            session.say(&format!("locale: {locale}"));
+        }
+        for (name, value) in &properties.settings {
+            session.say(&format!("database setting: {name} = {value}"));
+        }
+        for warning in &properties.warnings {
+            session.complain(&format!("warning: {warning}"));
+        }
+        if let Some(options) = channel.options.as_ref().filter(|options| !options.roles.is_empty()) {
+            for role in dump.unmapped_roles(&RoleMap::new(&options.roles)) {
+                session.complain(&format!("warning: grants to {} are left out; if the application is its member, map it with `reeve schema push --role`", role.escape_debug()));
+            }
+        }
+        if dump.has_large_objects() {
+            check_large_objects(session, &self.create.channel)
+                .await
+                .map_err(|failure| self.refused(failure))?;
+        }
+        self.create.locale = properties.locale;
+        let order = v1::Import {
+            schema_version: self.create.version(session).await?,
+            accept_differences: self.differences.accept_differences,
+            database_settings: properties.settings.into_iter().collect(),
+            ..self.following.order()
+        };
+        Ok((dump, order))
+    }
+
+    async fn dry_run(
+        &self,
+        dump: Dump,
+        order: v1::Import,
+        channel: &v1::SchemaChannel,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        let table = history_table(channel);
+        let archive = on_thread(move || dump.without_rows(&table).map_err(cannot_read))
+            .await
+            .map_err(|failure| self.refused(failure))?;
+        try_without_rows(&self.create, order.clone(), archive, session)
+            .await
+            .map_err(|failure| self.refused(failure))?;
+        create::start(&self.create, 0, Some(order), session).await.map(drop)
+    }
+
+    async fn upload(&self, dump: Dump, operation: &str, session: &Session) -> Result<(), Failure> {
+        let sent = transfer::run(session, operation, async |agent| {
+            send(|out| dump.write(out), session, agent).await
+        });
+        match sent.await {
+            Err(failure) if failure.exit == Exit::Usage => {
+                let _ = tokio::time::timeout(ROLLBACK_TIMEOUT, wait::quietly(session, operation)).await;
+                Err(self.refused(failure))
+            }
+            result => result,
+        }
+    }
+
+    fn refused(&self, failure: Failure) -> Failure {
+        failure.doing(format!("{} was not imported", self.create.slug))
+    }
+}
+
+/// The name of the channel's history table, without its schema.
+fn history_table(channel: &v1::SchemaChannel) -> String {
+    let name = channel.history_table.rsplit('.').next();
+    name.unwrap_or_default().to_owned()
+}
+
+/// Loads the definitions and the history into a scratch database, if a server can take one.
+async fn try_without_rows(
+    args: &Create,
+    import: v1::Import,
+    archive: Vec<u8>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let request = v1::CreateTenantRequest {
+        import: Some(v1::Import {
+            trial: true,
+            follow: false,
+            switch_mode: v1::SwitchMode::Unspecified.into(),
+            ..import
+        }),
+        ..create::order(args, 0, reeve_client::request_id())?
+    };
+    let response = session.api()?.tenants().create_tenant(session.ask(request)).await;
+    match trial::started(response.map(|response| response.into_inner().trial_operation))? {
+        Ok(id) => {
+            let write = move |out: &mut dyn Write| out.write_all(&archive).and_then(|()| out.flush());
+            transfer::run(session, &id, async |agent| send(write, session, agent).await).await?;
+            trial::verdict(session, &id).await?;
+            session.say("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
+        }
+        Err(why) => session
+            .complain(&format!("warning: the definitions and the migration history were not checked: {why}")),
+    }
+    Ok(())
+}
+
+fn open(
+    from: &str,
+    snapshot: Option<&str>,
+    encoding: Option<Encoding>,
+    history_table: &str,
+) -> Result<Dump, Failure> {
+    let dump = match from.split_once("://") {
+        Some(("postgres" | "postgresql", _)) => {
+            Dump::of_stream(PgDump::start(from, snapshot, &[])?, encoding)
+        }
+        // Not repeated: it may hold a password.
+        Some(_) => {
+            let failure = Failure::usage("--from is a URL, but not a postgresql:// one", "");
+            return Err(failure.fix("download the dump first, or pipe it in with --from -"));
+        }
+        None if from == "-" => Dump::of_stream(io::stdin(), encoding),
+        None => match Dump::of_path(Path::new(from), encoding) {
+            Err(error) if error.raw_os_error().is_some() => {
+                return Err(Failure::usage(format!("cannot read {from}"), error.to_string()));
+            }
+            opened => opened,
+        },
+    };
+    let mut dump = dump.map_err(cannot_read)?;
+    let again = |tables: Vec<(&str, &str)>| match from.contains("://") {
+        true => {
+            let output =
+                PgDump::start(from, snapshot, &tables).map_err(|failure| io::Error::other(failure.why))?;
+            Dump::of_stream(output, encoding).map(Some)
+        }
+        false if from != "-" && Path::new(from).is_file() => {
+            Dump::of_path(Path::new(from), encoding).map(Some)
+        }
+        false => Ok(None),
+    };
+    dump.read_history(history_table, again).map_err(cannot_read)?;
+    Ok(dump)
+}
+
+/// The agent refuses them too, but only after the tenant has been created.
+async fn check_large_objects(session: &Session, channel: &str) -> Result<(), Failure> {
+    let is_refused = match crate::commands::schema::get(session, channel).await {
+        Ok(schema) => !schema.large_objects,
+        // The caller may not be allowed to read channels.
+        Err(failure) => failure.reason == Some(ErrorReason::SchemaNotFound),
+    };
+    if !is_refused {
+        return Ok(());
+    }
+    let why = format!("channel {channel} does not allow them");
+    Err(Failure::usage("the dump has large objects", why).fix(format!(
+        "run `reeve schema push {channel} DIR --large-objects`, or leave them out with `pg_dump --no-blobs`"
+    )))
+}
+
+async fn send(
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    session: &Session,
+    mut agent: Connection,
+) -> Result<(), Stopped> {
+    let bar = transfer::bar(session, "sent", None);
+    let (sender, mut frames) = mpsc::channel(FRAMES_AHEAD);
+    let converted = on_thread(move || {
+        let mut out = BufWriter::with_capacity(FRAME_BYTES_MAX, Frames(sender));
+        write(&mut out).map_err(cannot_read)
+    });
+    while let Some(frame) = frames.recv().await {
+        agent.write_u32(frame.len() as u32).await.map_err(Stopped::Agent)?;
+        agent.write_all(&frame).await.map_err(Stopped::Agent)?;
+        agent.flush().await.map_err(Stopped::Agent)?;
+        bar.inc(frame.len() as u64);
+    }
+    // Without the last frame, the agent discards what it has received.
+    converted.await.map_err(Stopped::Here)?;
+    agent.write_u32(0).await.map_err(Stopped::Agent)?;
+    agent.flush().await.map_err(Stopped::Agent)?;
+    // The agent closes when it has read everything. The operation says whether it did.
+    let _ = agent.read_u8().await;
+    Ok(())
+}
+
+/// Starts `work` at once. Unlike a blocking task, a thread that waits for input does not keep the program from exiting.
+fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> impl Future<Output = Result<T, Failure>> {
+    let (sender, result) = oneshot::channel();
+    std::thread::spawn(move || drop(sender.send(work())));
+    async {
+        let panicked = |_| Failure::error("reading the dump failed unexpectedly", "");
+        result.await.map_err(panicked)?
+    }
+}
+
+struct Frames(mpsc::Sender<Vec<u8>>);
+
+impl Write for Frames {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let frame = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
+        let sent = self.0.blocking_send(frame.to_vec());
+        sent.map(|()| frame.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn cannot_read(error: io::Error) -> Failure {
+    let what = "the dump cannot be read";
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => {
+            Failure::usage(what, "it is incomplete").fix("make it or copy it again")
+        }
+        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => Failure::usage(what, error.to_string()),
+        _ => Failure::error(what, error.to_string()),
+    }
+}

@@ -1,0 +1,178 @@
+//! `reeve tenant ls`: lists, filters and sorts tenants.
+
+use clap::{Args, ValueEnum};
+use reeve_client::v1::list_tenants_request::Order;
+use reeve_client::v1::{self, tenant, tenant_overview};
+
+use super::views::overview::Overviews;
+use super::views::{Tenant, Tenants};
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::session::Session;
+
+const PAGE_SIZE: usize = 1000;
+
+const HELP: &str = "Examples:
+  reeve tenant ls
+  reeve tenant ls --region vn --state active -o json
+  reeve tenant ls --health bad,warning
+  reeve tenant ls --sort load --limit 10
+
+--health and the orders by load, connections, lock waits and size also show each tenant's health and load.";
+
+/// List the tenants that you may see
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct Ls {
+    /// Only tenants that are in this region
+    #[arg(long, value_name = "REGION")]
+    region: Option<String>,
+    /// Only tenants of this group
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    /// Only those in this state
+    #[arg(long, value_enum)]
+    state: Option<State>,
+    /// Only those with one of these grades of health; `unknown` means that something was not checked
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "GRADES")]
+    health: Vec<Health>,
+    /// Only those whose id, slug, display name, domains or labels contain each of these words
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
+    /// What to sort by; `load` is the time spent in statements
+    #[arg(long, value_enum)]
+    sort: Option<Sort>,
+    /// List at most this many
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+    limit: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum State {
+    Provisioning,
+    Active,
+    Suspended,
+    Deleting,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Health {
+    Good,
+    Unknown,
+    Warning,
+    Bad,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Sort {
+    Slug,
+    Name,
+    Newest,
+    Oldest,
+    #[value(alias = "query-time")]
+    Load,
+    Connections,
+    LockWaits,
+    Size,
+}
+
+impl From<State> for tenant::State {
+    fn from(state: State) -> tenant::State {
+        match state {
+            State::Provisioning => tenant::State::Provisioning,
+            State::Active => tenant::State::Active,
+            State::Suspended => tenant::State::Suspended,
+            State::Deleting => tenant::State::Deleting,
+            State::Failed => tenant::State::Failed,
+        }
+    }
+}
+
+impl From<Health> for tenant_overview::Health {
+    fn from(health: Health) -> tenant_overview::Health {
+        match health {
+            Health::Good => tenant_overview::Health::Good,
+            Health::Unknown => tenant_overview::Health::Unknown,
+            Health::Warning => tenant_overview::Health::Warning,
+            Health::Bad => tenant_overview::Health::Bad,
+        }
+    }
+}
+
+impl From<Sort> for Order {
+    fn from(sort: Sort) -> Order {
+        match sort {
+            Sort::Slug => Order::Slug,
+            Sort::Name => Order::DisplayName,
+            Sort::Newest => Order::Newest,
+            Sort::Oldest => Order::Oldest,
+            Sort::Load => Order::Load,
+            Sort::Connections => Order::Connections,
+            Sort::LockWaits => Order::LockWaits,
+            Sort::Size => Order::Size,
+        }
+    }
+}
+
+pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
+    args.health.sort_unstable();
+    args.health.dedup();
+    let is_by_load = matches!(args.sort, Some(Sort::Load | Sort::Connections | Sort::LockWaits | Sort::Size));
+    let with_overviews = is_by_load || !args.health.is_empty();
+    let health = args.health.into_iter().map(tenant_overview::Health::from);
+    let request = v1::ListTenantsRequest {
+        region: args.region.unwrap_or_default(),
+        group: args.group.unwrap_or_default(),
+        state: args.state.map_or(tenant::State::Unspecified, Into::into).into(),
+        health: health.map(i32::from).collect(),
+        search: args.search.unwrap_or_default(),
+        order: args.sort.map_or(Order::Unspecified, Into::into).into(),
+        with_overviews,
+        ..Default::default()
+    };
+    let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
+    let group = request.group.clone();
+    let listed = fetch(session, request, limit).await?;
+    if listed.tenants.is_empty() && !group.is_empty() {
+        let found = crate::commands::group::get(&group, session).await;
+        if found.is_err_and(|failure| failure.reason == Some(v1::ErrorReason::GroupNotFound)) {
+            session.say(&format!("warning: there is no group {group}; `reeve group ls` lists the groups"));
+        }
+    }
+    if !listed.next_page_token.is_empty() {
+        session.say("there are more tenants; a higher --limit lists them");
+    }
+    match with_overviews {
+        true => session.print(&Overviews::from(listed)),
+        false => session.print(&Tenants {
+            tenants: listed.tenants.into_iter().map(Tenant::from).collect(),
+            freshness: Freshness::of(listed.freshness),
+        }),
+    }
+}
+
+/// Joins the pages of a list, up to `limit` tenants. The result has a page token if there are more.
+pub async fn fetch(
+    session: &Session,
+    mut request: v1::ListTenantsRequest,
+    limit: usize,
+) -> Result<v1::ListTenantsResponse, Failure> {
+    let mut all = v1::ListTenantsResponse::default();
+    loop {
+        request.page_size = (limit - all.tenants.len()).min(PAGE_SIZE) as u32;
+        let mut client = session.api()?.tenants();
+        let page = client.list_tenants(session.ask(request.clone())).await?.into_inner();
+        // An older registry ignores the fields that it does not know.
+        if request.with_overviews && page.overviews.len() != page.tenants.len() {
+            return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
+        }
+        all.tenants.extend(page.tenants);
+        all.overviews.extend(page.overviews);
+        (all.freshness, all.next_page_token) = (page.freshness, page.next_page_token);
+        if all.next_page_token.is_empty() || all.tenants.len() >= limit {
+            return Ok(all);
+        }
+        request.page_token.clone_from(&all.next_page_token);
+    }
+}

@@ -1,0 +1,62 @@
+//! `reeve url`: prints a connection URL for a tenant's database.
+
+mod syntax;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::connect::personal::PersonalArgs;
+use crate::connect::{Target, login};
+use crate::failure::Failure;
+use crate::output::format::OutputFormat;
+use crate::output::{Page, Show, pairs};
+use crate::session::Session;
+
+const URL_HELP: &str = "Examples:
+  reeve url cho-ray
+  reeve url cho-ray --format jdbc
+  reeve url cho-ray --read-only --reason 'nightly report' --for 2h
+  export DATABASE_URL=\"$(reeve url cho-ray --format prisma)\"
+
+The URL holds the password and works until the next password rotation, manual or scheduled. It
+names a CA file next to the context file. Outside `reeve dev` this needs a service identity; the
+error explains how to get one. Reading the password is audited.
+
+With --read-only or --read-write it holds a new login of your own, and works until that ends.";
+
+/// Print a connection URL for a tenant's database, password included
+#[derive(Debug, Args)]
+#[command(after_help = URL_HELP)]
+#[group(skip)]
+pub struct Url {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    personal: PersonalArgs,
+    /// The driver that will read it
+    #[arg(long, value_enum, default_value_t = syntax::Format::Libpq)]
+    format: syntax::Format,
+}
+
+#[derive(Serialize)]
+struct UrlOutput {
+    database_url: String,
+}
+
+impl Show for UrlOutput {
+    fn page(&self) -> Page {
+        pairs([("url", self.database_url.clone())])
+    }
+}
+
+pub async fn run(args: Url, session: &Session) -> Result<(), Failure> {
+    let login = match args.personal.create(session, &args.target).await? {
+        Some(personal) => personal.login,
+        None => login::fetch(session, &args.target).await?,
+    };
+    let database_url = syntax::build(&login, args.format);
+    match session.form() {
+        OutputFormat::Table | OutputFormat::Wide => session.out(&database_url),
+        _ => session.print(&UrlOutput { database_url }),
+    }
+}

@@ -43,7 +43,7 @@ pub fn short_name(principal: &str) -> &str {
     principal.rsplit('/').next().unwrap_or(principal)
 }
 
-/// A principal's id without its cluster, where a person must not be taken for a token of the same name.
+/// A principal's id without its cluster. Use it where a person must not be confused with a token of the same name.
 pub fn kind_and_name(principal: &str) -> &str {
     principal.splitn(4, '/').nth(3).unwrap_or(principal)
 }
@@ -98,7 +98,7 @@ impl Language {
         }
     }
 
-    /// The same, in milliseconds below a second.
+    /// Like [`Self::length`], but in milliseconds for less than a second.
     pub fn duration(self, duration: Duration) -> String {
         match duration.seconds {
             0 => format!("{} ms", duration.nanos / 1_000_000),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_read_plainly() {
+    fn values_are_formatted_for_display() {
         let (en, vi) = (Language::English, Language::Vietnamese);
         let at = |seconds| Timestamp { seconds, nanos: 5 };
         for (shown, expected) in [

@@ -18,7 +18,8 @@ pub enum Language {
 }
 
 impl Language {
-    /// The language in the URL, else in the cookie, else the browser's first that the console has.
+    /// The language in the URL, else the one in the cookie, else the browser's first preference that the console
+    /// supports.
     pub(super) fn of(chosen: &str, headers: &HeaderMap) -> Language {
         let entries = |name: header::HeaderName, separator: char| {
             let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
@@ -46,7 +47,7 @@ impl Language {
         }
     }
 
-    /// The language to offer instead, and its name for itself.
+    /// The other language, and its name in that language.
     pub(super) fn other(self) -> (Language, &'static str) {
         match self {
             Language::English => (Language::Vietnamese, "Tiếng Việt"),
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_url_counts_before_the_cookie_and_the_cookie_before_the_browser() {
+    fn the_url_overrides_the_cookie_and_the_cookie_overrides_the_browser() {
         for (chosen, cookie, accepted, expected) in [
             ("", "", "", "en"),
             ("", "", "fr, vi-VN;q=0.8, en;q=0.5", "vi"),

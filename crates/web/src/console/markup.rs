@@ -29,7 +29,7 @@ impl Markup {
     }
 }
 
-/// The colour of a badge, notice or meter. The text always says the same as the colour.
+/// The colour of a badge, notice or meter. The text always conveys the same information as the colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
     Neutral,
@@ -114,7 +114,7 @@ pub fn paragraph(value: impl AsRef<str>) -> Markup {
     styled("p", "text", value.as_ref())
 }
 
-/// Stands in for a list without entries.
+/// The text shown instead of an empty list.
 pub fn empty(value: impl AsRef<str>) -> Markup {
     styled("p", "empty", value.as_ref())
 }
@@ -204,7 +204,7 @@ struct Link<'a> {
 }
 
 fn anchor(class: &'static str, href: &str, label: &str) -> Markup {
-    // Only paths of this site: `//host` and `javascript:` are none.
+    // Allow only paths of this site, which excludes `//host` and `javascript:`.
     if label.is_empty() || !href.starts_with('/') || href.starts_with("//") {
         return text(label);
     }
@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text_in_every_component() {
+    fn every_component_escapes_its_text() {
         let odd = r#""'><img src=x onerror=alert(1)>"#;
         let all = join([
             text(odd),
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_values_leave_nothing_behind() {
+    fn empty_values_render_nothing() {
         assert!(lines([muted(""), message(""), facts(vec![("name".into(), nothing())])]).is_empty());
     }
 }

@@ -156,7 +156,8 @@ fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status
         return Redirect::to(&Destination::parse(&address.path).after(&Notice::Ended.page())).into_response();
     }
     let mut page = Page::failed(address, status);
-    // The cause may pass, as when this node has yet to learn of a new operation. A refusal is not asked for again.
+    // Keep refreshing unless permission was denied. The error may be transient, as when this node has not applied a new
+    // operation yet.
     if matches!(work, Work::Page(_)) && status.code() != Code::PermissionDenied {
         page.refresh_ms = 5_000;
     }

@@ -46,7 +46,8 @@ impl Page {
     }
 }
 
-/// The registry's text as it is, which may name a policy or a pending approval, and its reason for `reeve explain`.
+/// Shows the registry's message unchanged, and the error's reason for `reeve explain`. The message may name a policy or
+/// a pending approval.
 pub fn refusal(status: &Status) -> Markup {
     let reason = match error::info(status).reason {
         Reason::Unspecified => return markup::alert(markup::text(status.message())),
@@ -102,7 +103,7 @@ struct Layout {
     resume: String,
 }
 
-/// Renders a page. Without a visit it has no menu, and says nothing about the cluster.
+/// Renders a page. Without a visit it has no menu, and reveals nothing about the cluster.
 pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
     let language = address.language;
     let (other, other_language_name) = language.other();

@@ -1,7 +1,7 @@
-//! Remembers where the latest successful forms led.
+//! Remembers the page that each recent successful form redirected to, so that a resubmitted form goes there too.
 //!
-//! A change may remove or replace what its form was about. The same form sent again is then refused before the registry
-//! could recognize its request id.
+//! The registry's request id is not enough. A change may remove or replace the form's subject, and the resubmitted form
+//! would then be refused before it reaches the registry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 const REMEMBERED_MAX: usize = 1_000;
 
-/// Identifies a form with all its fields, and who sent it where.
+/// Identifies a submission by its sender, its path and all its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key([u8; 32]);
 

@@ -78,7 +78,8 @@ impl Deref for Visit {
     }
 }
 
-/// The read level of every page: whatever this node has. So pages work without a quorum, and then say so.
+/// The read level of every page: this node's local state. Pages therefore work without a quorum, and show a notice
+/// then.
 pub fn local() -> Option<v1::ReadLevel> {
     Some(v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) })
 }
@@ -137,7 +138,7 @@ impl Visit {
         self.people.label(id).unwrap_or_else(|| format::short_name(id).to_owned())
     }
 
-    /// The same, where a person must not be taken for a token of the same name.
+    /// Like [`Visit::name`], for places where a person must not be confused with a token of the same name.
     pub fn kind_and_name(&self, id: &str) -> String {
         self.people.label(id).unwrap_or_else(|| format::kind_and_name(id).to_owned())
     }
@@ -181,7 +182,8 @@ impl Visit {
         self.field_or(name, "").trim()
     }
 
-    /// What a filter's value stands for, or `None` if it is empty. An unknown value must not list everything.
+    /// The choice that a filter's value selects, or `None` if it is empty. An unknown value is an error, so that it
+    /// does not list everything.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Status> {
         let value = self.field(name);
         match choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(value)) {

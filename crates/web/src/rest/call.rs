@@ -79,14 +79,15 @@ fn line(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
     Ok(text)
 }
 
-/// One line for each message. The status is sent by then, so an error becomes the last line.
+/// Writes one line for each message. The HTTP status has already been sent, so an error becomes the last line.
 fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Response {
     let lines = stream.map(move |item| {
         let text = item.and_then(|message| line(&message));
         let failed = |status| format!("{}\n", ApiError::of_call(route, status).to_json()).into_bytes();
         Ok::<_, Infallible>(text.unwrap_or_else(failed))
     });
-    // JSON allows spaces before a value, whereas an empty line would fail in a client that parses each line.
+    // Keep-alives are spaces, which JSON allows before a value. An empty line would fail in a client that parses each
+    // line.
     let lines = futures::stream::unfold(lines, |mut lines| async move {
         let next = tokio::time::timeout(KEEP_ALIVE, lines.next()).await;
         Some((next.unwrap_or_else(|_| Some(Ok(b" ".to_vec())))?, lines))
@@ -94,7 +95,8 @@ fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Respo
     ([(CONTENT_TYPE, JSON_LINES)], UNBUFFERED, Body::from_stream(lines.fuse())).into_response()
 }
 
-/// An error ends the connection before the last chunk, so that no client takes a part for the file.
+/// An error ends the connection before the last chunk, so that no client mistakes a partial download for the complete
+/// file.
 fn download(stream: Streaming<DynamicMessage>) -> Response {
     let chunks = stream.map_err(io::Error::other).map_ok(|message| {
         let data = message.get_field_by_name("data");

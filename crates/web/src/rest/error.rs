@@ -40,7 +40,7 @@ impl ApiError {
         ApiError { http, ..status.into() }
     }
 
-    /// The error of a route's call, with the field that it names as REST calls it.
+    /// The error of a route's call. A field that it mentions is renamed to its REST name.
     pub(super) fn of_call(route: &Route, status: Status) -> ApiError {
         let mut error = ApiError::from(status);
         if let Some(field) = error.metadata.get_mut("field") {
@@ -79,7 +79,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// A name that the request may not have. Ignoring it could turn a misspelt dry run into a real one.
+/// The error for an unknown name in a request. Ignoring the name could turn a misspelt dry run into a real change.
 pub(super) fn unknown_field(name: &str, what: &str, known: &[&str]) -> Status {
     let hint = match known.is_empty() {
         true => "leave it out".to_owned(),

@@ -51,7 +51,8 @@ pub(crate) use error::ApiError;
 const LARGE_BODIES_MAX: usize = 16;
 /// A push lists every file of a channel, so it may be this many times larger than other bodies.
 const PUSH_FACTOR: usize = 4;
-/// The same for masking rules, which name every column, and are three times as large in JSON as in protobuf.
+/// The corresponding factor for masking rules, which name every column, and are three times as large in JSON as in
+/// protobuf.
 const RULES_FACTOR: usize = 10;
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi().to_string());

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor};
 
-/// Plain names for those that the protos must keep. A row applies to every full name that ends with it.
+/// Plain REST names for proto names that cannot change. A row applies to every full name that ends with its first
+/// value.
 #[rustfmt::skip]
 const RENAMES: &[(&str, &str)] = &[
     ("validate_only", "dry_run"),
@@ -51,8 +52,8 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
-/// A request for a revision that never comes would wait, and then look like a failure of the node. A linearizable read
-/// also sees the caller's own changes.
+/// The field that REST omits. A request for a revision that never arrives would wait, and then look like a failure of
+/// the node. A caller that must see its own changes can use a linearizable read.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 
 /// The descriptors of the protos, with their comments.
@@ -86,7 +87,7 @@ static NAMES: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
     names
 });
 
-/// The REST name of what has this full name in the protos.
+/// The REST name for a full proto name.
 pub(super) fn of(full_name: &str) -> &'static str {
     NAMES.get(full_name).map_or("", String::as_str)
 }
@@ -125,7 +126,8 @@ pub(super) fn words(name: &str) -> Vec<String> {
     spaced.split_whitespace().map(str::to_lowercase).collect()
 }
 
-/// A comment of the protos, with the names that REST has. An ordinary word is replaced only between backquotes.
+/// Rewrites a comment of the protos to use REST names. A name that is also an ordinary word is replaced only between
+/// backquotes.
 pub(super) fn in_text(text: &str) -> String {
     let mut text = text.replace("request_id", "Idempotency-Key");
     for (old, new) in RENAMES {

@@ -108,7 +108,7 @@ impl<'a> Builder<'a> {
             if mask.is_empty() {
                 return Err(error::field("body", "must have at least one field to change"));
             }
-            // A retry must be the same request, whatever the order of its keys.
+            // Sort the mask, so that a retry is the same request whatever the order of its JSON keys.
             mask.sort_unstable();
             let mask = mask.into_iter().map(|name| Value::String(name.to_owned()));
             self.message.set_field_by_name("update_mask", Value::List(mask.collect()));
@@ -183,7 +183,7 @@ fn from_query(field: &FieldDescriptor, texts: &[String]) -> Result<Json, &'stati
     }
 }
 
-/// The JSON of a text. Text that is not of the kind stays a string, which the conversion then refuses.
+/// Converts a text to JSON. Text that does not parse as `kind` stays a string, which the conversion then refuses.
 fn from_text(kind: &Kind, text: &str) -> Json {
     let parsed = match kind {
         Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_) => None,

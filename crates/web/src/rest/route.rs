@@ -1,4 +1,4 @@
-//! Reads the route table against the descriptors, and finds the route of a request.
+//! Parses the route table against the proto descriptors, and finds the route of a request.
 
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ use super::table;
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 pub(super) const IF_MATCH: &str = "If-Match";
 
-/// Every row that can be read. A test fails for any other.
+/// The parsed routes. A row that does not parse is skipped here, and fails a test.
 pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let rows = table::ROUTES.iter();
     rows.filter_map(|(rpc, row)| Route::parse(*rpc, row).ok()).collect()
@@ -26,7 +26,7 @@ pub(super) struct Route {
     pub method: Method,
     /// As OpenAPI writes it: `/v1/tenants/{tenant}`.
     pub path: String,
-    /// Those of the path come first, in its order.
+    /// The path's parameters come first, in path order.
     pub parameters: Vec<Parameter>,
     pub is_public: bool,
     pub is_download: bool,
@@ -131,7 +131,7 @@ impl Route {
         Ok(())
     }
 
-    /// Makes the body the resource that the path names.
+    /// Treats the request body as the resource that the path names.
     fn add_resource(&mut self, mask: &str) -> Result<(), String> {
         let resource = self.parameters.first().and_then(|first| first.parents.first());
         let resource = resource.ok_or("with a mask, the path must name a field of the resource")?;
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_put_requires_what_it_replaces() {
-        // These are undone only by a field of their own: `unpin` and `withdraw`.
+        // These calls clear their value only through an explicit field, `unpin` or `withdraw`, so they require none.
         let exempt = [Rpc::MigrationPinTenant, Rpc::EncryptionAttestEncryption];
         for route in ROUTES.iter().filter(|route| route.method == Method::PUT) {
             let requires = route.parameters.iter().any(|known| known.is_required);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_a_route_learns_the_allowed_methods() {
+    fn a_request_with_the_wrong_method_gets_the_allowed_methods() {
         let missing = |method, path| find(&method, path).err().unwrap();
         for path in ["/v1/nothing", "/v1/tenants/", "/v1", "/v1/tenants/a/health/b"] {
             assert_eq!(missing(Method::GET, path), NoRoute::Path, "{path}");

@@ -243,7 +243,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,
-    // It renews the certificate that the caller presented. A token must not be exchanged for one that outlives it.
+    // It renews the certificate that the caller presented. A token must not be exchanged for a certificate that
+    // outlives it.
     AccessRenewCertificate,
     // These start, check and end the caller's own session, and an API token has none. Browsers use `/session`.
     IdentityCreateSignInLink,

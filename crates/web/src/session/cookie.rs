@@ -18,9 +18,10 @@ pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "Same
 pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
 /// The page that a link from `reeve console` leads to.
 pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
-/// Why single sign-on failed. In a URL, another site could make the sign-in page show any text.
+/// Holds the reason why single sign-on failed. If that were in the URL, another site could make the sign-in page show
+/// any text.
 pub(super) const FAILURE: Kind = Kind { name: "reeve_failure", attributes: "SameSite=Lax; Max-Age=60" };
-/// For the cookies of unfinished sign-ins together. nginx refuses a request whose cookies exceed 8 kB.
+/// The size limit for all cookies of unfinished sign-ins together. nginx refuses a request whose cookies exceed 8 kB.
 const FLOW_BYTES_MAX: usize = 3_000;
 
 pub(super) struct Cookie {
@@ -45,7 +46,8 @@ impl Cookie {
         Cookie { name: format!("{}_{id}", self.name), ..self }
     }
 
-    /// `Set-Cookie` values that delete the oldest sign-ins' cookies if there are too many. Browsers send those first.
+    /// `Set-Cookie` values that delete the oldest sign-ins' cookies if there are too many. Browsers send the oldest
+    /// cookies first.
     pub(super) fn clear_old_flows(&self, headers: &HeaderMap) -> Vec<String> {
         let flows: Vec<_> = pairs(headers).filter(|(name, _)| name.starts_with(&self.name)).collect();
         let mut bytes = 0;
@@ -67,7 +69,7 @@ impl Cookie {
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// The cookie's value. If the name occurs twice, one of them was planted, and neither counts.
+    /// The cookie's value. If the name occurs twice, one of the cookies was planted, so both are ignored.
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
         let mut values = pairs(headers).filter_map(|(name, value)| (name == self.name).then_some(value));
         let value = values.next().filter(|value| !value.is_empty())?;

@@ -1,10 +1,11 @@
-//! Prevents CSRF by the headers that browsers set and pages cannot.
+//! Prevents CSRF by checking headers that browsers set and that pages cannot forge.
 //!
 //! `SameSite` alone is not enough: it treats other ports and sibling hosts as the same site.
 
 use http::{HeaderMap, Method};
 
-/// A change must prove that it comes from our own pages. Other sites may link to a page, but not load it.
+/// Whether a request is allowed. A change must come from our own pages. Other sites may link to a page, but not fetch
+/// or embed it.
 pub(super) fn is_allowed(method: &Method, headers: &HeaderMap, own_origin: &str) -> bool {
     let is_read = *method == Method::GET || *method == Method::HEAD;
     match (header(headers, "sec-fetch-site"), header(headers, "origin")) {

@@ -6,7 +6,8 @@ use url::form_urlencoded;
 
 use super::{SIGN_IN_PAGE, parameter};
 
-/// Encoded in a redirect or a cookie, it must fit the 4 kB that nginx allows a response's headers.
+/// The maximum length. Once encoded in a redirect or a cookie, it must fit the 4 kB that nginx allows for response
+/// headers.
 const BYTES_MAX: usize = 800;
 
 /// A path on this site, with its query. The default is the overview.
@@ -45,8 +46,8 @@ impl Destination {
         format!("{url}{separator}next={next}")
     }
 
-    /// A page that leads there. After a redirect, the navigation would still count as coming from another site, and the
-    /// browser would hold back the `SameSite=Strict` cookie.
+    /// An HTML page that forwards to the destination. After an HTTP redirect, the navigation would still count as
+    /// cross-site, and the browser would not send the `SameSite=Strict` cookie.
     pub(super) fn page(&self) -> Html<String> {
         let url = self.as_str().replace('&', "&amp;");
         Html(format!(

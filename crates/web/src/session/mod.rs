@@ -33,7 +33,7 @@ use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 
 /// The console's page for people who are not signed in. Its query may hold a [`Notice`].
 pub const SIGN_IN_PAGE: &str = "/sign-in";
-/// Starts single sign-on. Link to it: the content security policy stops a form that leads to another site.
+/// Starts single sign-on. Use a link, not a form: the content security policy blocks a form that leads to another site.
 pub const SSO_PATH: &str = "/session/sso";
 /// Where the identity provider sends the browser back to.
 pub const CALLBACK_PATH: &str = "/session/callback";
@@ -224,7 +224,7 @@ impl Notice {
         format!("{SIGN_IN_PAGE}?notice={}", self.as_str())
     }
 
-    /// `refused` applies if the registry checked the secret and did not accept it.
+    /// The notice for an error. It is `refused` if the registry checked the secret and did not accept it.
     fn of(status: &Status, refused: Notice) -> Notice {
         match error::info(status).reason {
             Reason::RateLimited => Notice::RateLimited,

@@ -19,7 +19,8 @@ pub(crate) fn sign_in_page(
     draw: impl FnOnce(Option<Notice>, &str, &Destination) -> Response,
 ) -> Response {
     let (notice, destination) = (Notice::from_query(uri.query()), Destination::from_query(uri));
-    // The person may have a session, which the next request will carry.
+    // The browser omits the session cookie on a cross-site request. Forward through a page, so that the next request
+    // carries it.
     if notice.is_none() && cross_site::is_from_other_site(headers) {
         return destination.page().into_response();
     }
@@ -41,7 +42,7 @@ pub(super) async fn open_link(
     headers: HeaderMap,
 ) -> Result<Response, Rejection> {
     sessions.credential(&method, &headers)?;
-    // A link checker must not use the link up.
+    // A link checker's HEAD request must not consume the single-use link.
     if method == Method::HEAD {
         return Ok(StatusCode::OK.into_response());
     }
@@ -107,7 +108,7 @@ pub(super) async fn finish_sso(
     }
 }
 
-/// The token's signature authenticates the provider. The specification has every failure answered with 400.
+/// The token's signature authenticates the provider. The specification requires status 400 for every failure.
 pub(super) async fn back_channel_logout(
     State(sessions): State<Sessions>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
@@ -147,7 +148,7 @@ fn sso_failed(sessions: &Sessions, status: &tonic::Status, destination: Destinat
     with_cookies(vec![cookie], Rejection::SignIn(Some(notice), destination))
 }
 
-/// The URL or the cookies hold secrets, so the response is neither cached nor named as a referrer.
+/// The URL or the cookies hold secrets, so the response is not cached and its URL is not sent as a referrer.
 fn with_cookies(cookies: Vec<String>, response: impl IntoResponse) -> Response {
     let private = [(CACHE_CONTROL, "no-store"), (REFERRER_POLICY, "no-referrer")];
     let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));

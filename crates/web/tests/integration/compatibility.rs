@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-/// Keys that only explain.
+/// Keys that hold only documentation.
 const PROSE: [&str; 5] = ["description", "summary", "example", "tags", "info"];
 /// Keys that narrow what a request may have.
 const CONSTRAINTS: [&str; 6] = ["required", "pattern", "minimum", "maximum", "maxLength", "maxItems"];
@@ -26,7 +26,7 @@ pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
     removed.chain(narrowed.map(|fact| format!("added: {}", fact.join(" ")))).collect()
 }
 
-/// The path of each value, with the value as its last step. The order of lists does not count.
+/// The path of each value, with the value as its last step. The order of lists is ignored.
 fn facts(document: &Value) -> BTreeSet<Vec<String>> {
     let mut facts = BTreeSet::new();
     collect(document, &[], &mut facts);

@@ -1,4 +1,4 @@
-//! A REST client, and the outside tools.
+//! A REST client, and helpers that run external tools.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub async fn tools(language: &str) -> Result<PathBuf> {
     Ok(folder.trim().into())
 }
 
-/// Returns what a command printed, and fails with it if the command does.
+/// Returns a command's output. If the command fails, the error includes that output.
 pub async fn run(command: &mut Command) -> Result<String> {
     let output = command.env("NO_PROXY", "127.0.0.1").kill_on_drop(true).output().await?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -82,7 +82,7 @@ impl Rest {
         Rest { token: token.to_owned(), ..self.clone() }
     }
 
-    /// `line` is `METHOD PATH`. A null body is none.
+    /// `line` is `METHOD PATH`. A null `body` sends no body.
     pub fn request(&self, line: &str, body: &Value) -> reqwest::RequestBuilder {
         let (method, path) = line.split_once(' ').unwrap();
         let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url));

@@ -1,4 +1,5 @@
-//! Schemathesis against a running fleet. `tools/fuzz.py` says which changes are real.
+//! Runs Schemathesis against a running fleet. `tools/fuzz.py` decides which changes are made for real instead of as dry
+//! runs.
 
 use anyhow::Result;
 use reeve_local::Fleet;

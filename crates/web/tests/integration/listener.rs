@@ -1,5 +1,5 @@
-//! The web listener's certificates and limits. Node 1 serves plain HTTP, node 2 has the cluster's certificate, and
-//! node 3 the operator's and low limits.
+//! The web listener's certificates and limits. Node 1 serves plain HTTP, node 2 has the cluster's certificate, and node
+//! 3 has the operator's certificate and low limits.
 
 use std::path::Path;
 
@@ -76,7 +76,7 @@ async fn the_operators_certificate_is_reloaded(fleet: &Fleet, admin: &Rest, dir:
     assert_eq!(read_until_closed(TcpStream::connect(address).await?).await?, "");
     drop(open);
 
-    // Each client is new, so that it resumes no session, and trusts only what the file has then.
+    // Each client is new, so that it resumes no TLS session and trusts only the file's current content.
     serves(&client()?).await?;
     std::fs::write(dir.join("web.key"), "half of a renewal")?;
     serves(&client()?).await?;

@@ -132,7 +132,8 @@ impl Change for RevokeToken {
     }
 }
 
-/// Tells the named token from an earlier one of that name, since tokens have no id. Empty if there is none.
+/// The named token's expiry, or empty if there is no such token. Tokens have no id, so the expiry distinguishes this
+/// one from an earlier token of the same name.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let mut client = IdentityServiceClient::new(visit.channel());
     let mut page_token = String::new();

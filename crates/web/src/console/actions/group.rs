@@ -41,7 +41,8 @@ impl Change for Switchover {
             back: path(&["groups", &group.name]),
             fields: vec![Field::select("to", label, visit.field("to"), choices), reason_field(visit)],
             name_to_type: Some(group.name),
-            // A group keeps its name, but after a change of primary the same form would switch it back.
+            // Tie the form to the current primary. Otherwise resubmitting it after the switchover would switch the
+            // group back.
             subject: group.primary,
         })
     }

@@ -13,7 +13,7 @@ use crate::console::markup::text;
 use crate::console::pages::{maintenance, tenant};
 use crate::console::visit::{Visit, change};
 
-/// Each with its verb in the CLI.
+/// The kinds of maintenance, each with its verb in the CLI.
 const KINDS: [(&str, Kind); 4] = [
     ("vacuum", Kind::Vacuum),
     ("analyze", Kind::Analyze),

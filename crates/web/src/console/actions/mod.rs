@@ -1,5 +1,5 @@
-//! Changes made in the console. Each takes the same steps: its form, its dry run with the same CLI command, and the
-//! change itself. A destructive one also needs a name typed.
+//! Changes made in the console. Each has the same steps: a form, a dry run that shows the equivalent CLI command, and
+//! the change itself. For a destructive change the user must also type a name.
 
 mod access;
 mod alert;
@@ -80,9 +80,9 @@ pub(super) fn all() -> Vec<ChangeRoute> {
 /// One kind of change. Its methods read what the person entered from the visit.
 #[tonic::async_trait]
 pub trait Change: Sync {
-    /// What to ask. Changes nothing.
+    /// The dialog to show. Changes nothing.
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status>;
-    /// What to ask after the registry has refused the form's etag.
+    /// The dialog to show after the registry has refused the form's etag.
     async fn dialog_after_conflict(&self, visit: &Visit) -> Result<Dialog, Status> {
         self.dialog(visit).await
     }
@@ -99,12 +99,12 @@ pub struct Dialog {
     pub verb: String,
     /// Where Cancel leads.
     pub back: String,
-    /// With the values that were entered so far. Without visible fields, the dry run is shown at once.
+    /// The fields, with the values entered so far. If none is visible, the dry run is shown at once.
     pub fields: Vec<Field>,
     /// Set for a destructive change: the name that must be typed.
     pub name_to_type: Option<String>,
-    /// Identifies what the path names now, such as the id of the tenant that has a slug. Each form carries it, and is
-    /// refused once it differs. Empty if the path always names the same thing.
+    /// Identifies the object that the path currently names, such as the id of the tenant that has a slug. Each form
+    /// carries this value, and is refused if it has changed since. Empty if the path always names the same object.
     pub subject: String,
 }
 
@@ -116,7 +116,7 @@ impl Dialog {
 
 #[derive(Debug)]
 pub struct Attempt {
-    /// The same when a form is sent twice, so that the change is made once.
+    /// Stays the same when a form is sent twice, so that the change is made only once.
     pub request_id: String,
     pub validate_only: bool,
     /// [`Dialog::name_to_type`]. Unless this is a dry run, the person has typed it.
@@ -264,8 +264,8 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     page_of(dialog, if was_mistyped { StatusCode::BAD_REQUEST } else { StatusCode::OK }, body)
 }
 
-/// After a timeout the change may have been made, so a second try repeats the request id. After a refusal it needs a new
-/// one, or the registry would repeat its answer.
+/// Shows the form again after a failure. After a timeout the change may have been made, so the retry keeps the request
+/// id. After a refusal it gets a new one, or the registry would return the same response.
 fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
     let status = page::http_status(failed);
     let request_id = match status.is_server_error() {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_page_that_showed_another_subject_makes_no_call() {
+    async fn a_form_whose_subject_has_changed_makes_no_call() {
         for (form, is_post) in [
             ("step=run&confirm=cho-ray&subject=t_old", true),
             ("step=run&confirm=cho-ray", true),

@@ -35,7 +35,7 @@ impl Change for Restore {
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;
-        // After a move, the archive of its former group still holds the times before that.
+        // After a move, the archive of the tenant's former group still covers the times before the move.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
         choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
@@ -148,7 +148,7 @@ impl Change for Undo {
     }
 }
 
-/// What the form says to restore, and for a point in time that time in RFC 3339.
+/// The restore source that the form selects and, for a point in time, that time in RFC 3339.
 fn source(visit: &Visit) -> Result<(Source, String), Status> {
     match (visit.field("backup"), visit.field("time")) {
         ("", "") => Err(Status::invalid_argument(visit.t("Choose a backup, or type a point in time."))),

@@ -49,7 +49,7 @@ impl Change for Create {
         let regions = groups::region_choices(visit).await?;
         let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
         let schemas = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await;
-        // If they cannot be listed, the channel is typed.
+        // If the channels cannot be listed, the form has a text field instead.
         let schemas = schemas.map(|response| response.into_inner().schemas).unwrap_or_default();
         let channels = schemas.into_iter().map(|schema| (schema.name.clone(), schema.name)).collect();
         let classes = vec![

@@ -96,7 +96,7 @@ impl Entry {
         !filled_lines(&self.typed).eq(filled_lines(&self.shown))
     }
 
-    /// Keeps what the person changed, and otherwise takes what someone else did.
+    /// Keeps the user's edit. If the user did not change the field, takes the tenant's current value.
     fn refreshed(self) -> Entry {
         Entry {
             typed: if self.is_changed() { self.typed } else { self.current.clone() },
@@ -164,7 +164,7 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
     Ok((tenant, mask))
 }
 
-/// A line that the person left alone stays the label that it was, even if its name has `=` or spaces.
+/// Parses the labels. An unchanged line keeps its original label, even if the label's name has `=` or spaces.
 fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(String, String)>, Status> {
     let mut labels = Vec::new();
     for line in filled_lines(typed) {
@@ -181,7 +181,7 @@ fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(
     Ok(labels)
 }
 
-/// The `reeve tenant set` command that turns one into the other.
+/// The `reeve tenant set` command that turns `old` into `new`.
 fn command(old: &v1::Tenant, new: &v1::Tenant) -> Vec<String> {
     let (old_domains, new_domains) = (domains(old), domains(new));
     let (old_labels, new_labels) = (labels(old), labels(new));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_person_left_alone_stays_as_it_is() {
+    fn fields_that_the_user_did_not_edit_are_unchanged() {
         let old = v1::Tenant { labels: [("a=b".to_owned(), "c".to_owned())].into(), ..Default::default() };
         let edit = |form: &str| edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
         assert_eq!(edit("display_name=New&domains=&labels=a=b=c\r\n").1, ["display_name"]);

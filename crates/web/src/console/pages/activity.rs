@@ -1,4 +1,4 @@
-//! Asks a tenant's agents what happens in its database, and shows its slowest statements and largest tables.
+//! Queries a tenant's agents for the activity in its database, and shows its slowest statements and largest tables.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, code, join, lines, muted, nothing, table, text};
 use crate::console::visit::Visit;
 
-/// An agent gets its questions once a second. The registry returns the answers that it has by this time.
+/// An agent receives requests once a second. The registry returns the responses that have arrived within this time.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// Of statements and of tables. `reeve tenant activity` lists more.
+/// The maximum number of statements and of tables. `reeve tenant activity` lists more.
 const ROWS_MAX: usize = 10;
 
-/// The sections of a tenant's page that one question to its agents fills.
+/// The sections of a tenant's page that are filled from one request to its agents.
 #[derive(Default)]
 pub(super) struct Sections {
     pub sessions: Markup,
@@ -53,7 +53,7 @@ pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivit
     Ok(response.into_inner().members)
 }
 
-/// Says that a member was not checked; nothing if `why` is empty.
+/// A notice that a member was not checked; nothing if `why` is empty.
 pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str) -> Markup {
     match why {
         "" => nothing(),

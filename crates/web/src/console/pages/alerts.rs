@@ -1,4 +1,4 @@
-//! Alerts, each with links to its tenant, its group and its runbook: their own page, and their section of other pages.
+//! The alerts page, and the alerts section of other pages. Each alert links to its tenant, its group and its runbook.
 
 use std::cmp::Reverse;
 
@@ -27,7 +27,7 @@ pub(super) fn are_visible(visit: &Visit) -> bool {
     visit.may(Action::ReadAlert) && visit.sees_fleet()
 }
 
-/// All that match: open before resolved, critical ones first, then the newest.
+/// All matching alerts: open before resolved, then critical first, then newest first.
 pub async fn list(visit: &Visit, mut request: v1::ListAlertsRequest) -> Result<Vec<v1::Alert>, Status> {
     let mut client = AlertServiceClient::new(visit.channel());
     let mut alerts = Vec::new();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn alerts_that_cannot_be_read_are_not_checked() {
+    async fn alerts_that_cannot_be_read_are_shown_as_not_checked() {
         let visit = Visit::with_role(Role::Auditor, "");
         let html = of_group(&visit, &v1::Group::default()).await.to_string();
         assert!(html.contains("not checked"), "{html}");

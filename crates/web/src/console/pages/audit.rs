@@ -16,7 +16,7 @@ use crate::console::page::{self as layout, Page};
 use crate::console::visit::{Visit, local, read};
 
 const PAGE_SIZE: u32 = 50;
-/// The records that a tenant's page looks at.
+/// How many records a tenant's page fetches.
 const TENANT_WINDOW: u32 = 200;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
@@ -32,7 +32,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     ];
     let filters = form::filters("/audit", &fields, &visit.t("Search"));
     let mut body = vec![filters, markup::block("card", found)];
-    // The search has already shown the refusal to a caller who may not read the status.
+    // Ignore an error here: the search already shows the refusal to a caller without permission.
     body.extend(stores(visit).await.ok());
     Ok(Page { refresh_ms: 15_000, ..Page::live(visit.t("Audit log"), body) })
 }
@@ -73,8 +73,8 @@ async fn stores(visit: &Visit) -> Result<Markup, Status> {
     Ok(markup::section(visit.t("Audit stores"), markup::nothing(), join(parts)))
 }
 
-/// A table of a tenant's newest records in the registry's log. Programs' routine ones would crowd out the changes, so
-/// they are shown only if there are no others.
+/// A table of a tenant's newest records in the registry's log. Routine records from programs would crowd out the
+/// changes, so they are shown only if there are no others.
 pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<Markup, Status> {
     let request = v1::TailRecordsRequest {
         shard: tenant.to_owned(),

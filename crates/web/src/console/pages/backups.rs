@@ -27,7 +27,8 @@ pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedData
     list.summary.as_ref()?.replaced.first()
 }
 
-/// Offers to undo the tenant's last restore. What a move has left on another group cannot be brought back this way.
+/// Offers to undo the tenant's last restore. A database that a move left on another group cannot be brought back this
+/// way.
 pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
     let is_here =
         |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
@@ -36,7 +37,7 @@ pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBac
         .map_or_else(nothing, |kept| offer_undo(visit, &tenant.id, kept, visit.t("Undo the last restore")))
 }
 
-/// Offers to undo a restore, as long as it is its tenant's last and the database that it replaced is kept.
+/// Offers to undo a restore, if it is the tenant's latest restore and the database that it replaced still exists.
 pub(super) async fn undo_button_of(visit: &Visit, operation: &v1::Operation) -> Markup {
     let (Ok(tenant), Ok(id)) = (TenantId::parse(&operation.tenant_id), OperationId::parse(&operation.id))
     else {
@@ -129,7 +130,8 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
     ]
 }
 
-/// Lays times out from the earliest, which it also returns, to `now`. `None` if there are none.
+/// Builds a timeline from the earliest time to `now`, and also returns that earliest time. `None` if there are no
+/// times.
 fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> Option<(i64, Timeline)> {
     let start = ranges.iter().map(|range| range.0).chain(points.iter().copied()).min()?;
     let position = |time: i64| ((time - start) * 100 / (now - start).max(1)).min(100);
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_verified_backup_is_offered_and_only_to_who_may_restore() {
+    fn only_a_verified_backup_is_offered_and_only_to_roles_that_may_restore() {
         let backup = |state: State, drill_time, load_failure_time| v1::Backup {
             state: state.into(),
             drill_time,

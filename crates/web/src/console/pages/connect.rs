@@ -78,7 +78,7 @@ pub(super) fn section(visit: &Visit, tenant: &v1::Tenant) -> Markup {
 mod tests {
     use super::*;
 
-    /// The clients' own tests run what their manuals show.
+    /// The clients' tests run the examples in their manuals, so snippets that match the manuals are known to work.
     #[test]
     fn imports_and_addresses_are_those_of_the_manuals() {
         let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");

@@ -1,4 +1,4 @@
-//! An external group's server and agents, and what works there.
+//! An external group's server and agents, and the features that it supports.
 
 use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1::{self, feature_support::Level};
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_are_not_shown_as_servers_and_a_problem_stays_text() {
+    fn agents_are_not_shown_as_servers_and_problem_text_is_escaped() {
         let visit = Visit::with_role(Role::Auditor, "");
         let member = |name: &str, problem: &str| v1::Member {
             name: name.to_owned(),

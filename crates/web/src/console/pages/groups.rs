@@ -23,7 +23,7 @@ use crate::console::visit::{Visit, local, read};
 /// Each group costs two calls to the leader.
 const PAGE_SIZE: u32 = 12;
 
-/// A group with what only the leader knows of it.
+/// A group, with the status that only the leader has.
 struct Observed {
     group: v1::Group,
     replication: Result<v1::ReplicationStatus, Status>,
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_picture_puts_members_in_their_region_and_zone_and_says_what_it_does_not_know() {
+    fn the_picture_places_members_by_region_and_zone_and_marks_unknown_values() {
         let visit = Visit::with_role(Role::Auditor, "");
         let far = v1::MemberReplication {
             name: "c".to_owned(),

@@ -92,7 +92,7 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
     ]
 }
 
-/// It stays after a switch was requested, so that a second request can end long transactions.
+/// The button that requests the switch. It stays after a request, so that a second one can end long transactions.
 fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
     let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);

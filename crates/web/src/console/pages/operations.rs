@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operation_says_what_it_waits_for_or_why_it_failed() {
+    fn an_operation_shows_what_it_waits_for_or_why_it_failed() {
         let visit = Visit::with_role(Role::Auditor, "");
         let step = v1::Step {
             name: "open_doors".to_owned(),

@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 200;
 /// A section's rows, and how many things it found.
 struct Findings {
     count: usize,
-    /// There are more than `count`, or may be.
+    /// There are, or may be, more than `count`.
     has_more: bool,
     body: Markup,
 }
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_waits_link_to_the_sessions_and_a_silent_member_is_not_zero() {
+    fn lock_waits_link_to_the_sessions_and_an_unchecked_member_is_not_shown_as_zero() {
         let visit = Visit::with_role(Role::Auditor, "");
         let shown = |waits: &[u32], silent: &[&str]| {
             let tenant = |waits: &u32| v1::TenantLoad {

@@ -22,7 +22,8 @@ pub(super) fn button(visit: &Visit) -> Markup {
     }
 }
 
-/// It does not refresh itself: a plan costs the leader a search, and should not change while it is read.
+/// The page does not refresh itself: a plan is expensive for the leader to compute, and should not change while it is
+/// read.
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     visit.require_leader()?;
     let region = visit.field("region");
@@ -66,7 +67,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// 0, which is the default, for an empty field.
+/// Parses a numeric field. An empty field gives 0, which selects the default.
 fn number(visit: &Visit, field: &str) -> Result<u32, Status> {
     match visit.field(field).trim_end_matches(['%', ' ']) {
         "" => Ok(0),

@@ -150,7 +150,7 @@ fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
     };
     let first = match rollout.state() {
         State::Running => button(Emphasis::Plain, "pause", visit.t("Pause")),
-        // The operator's own command resumes the other kind, and it has no down scripts.
+        // An `exec` rollout is resumed by the operator's own command, and has no down scripts.
         State::Paused if !rollout.exec => button(Emphasis::Primary, "resume", visit.t("Resume")),
         _ => nothing(),
     };

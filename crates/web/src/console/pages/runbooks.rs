@@ -35,7 +35,8 @@ pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// The name and text of the page to show. An alert's name gives its symptom's runbook, and a link to its section.
+/// The name and text of the page to show. An alert's name resolves to the runbook for its symptom, with a link to the
+/// alert's section.
 fn resolve(wanted: &str) -> Option<(&'static str, &'static str, Markup)> {
     let (name, document) = find(wanted)?;
     let Some(target) = forwards_to(document) else {
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alerts_address_shows_a_runbook_that_covers_it() {
+    fn every_alert_url_shows_a_runbook_that_covers_the_alert() {
         // The registry's tests check that each Prometheus rule has such a page.
         let pages = RUNBOOKS.iter().map(|(name, _)| *name);
         let alerts = pages.filter(|name| *name != INDEX && name.starts_with(char::is_uppercase));

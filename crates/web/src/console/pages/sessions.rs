@@ -15,7 +15,7 @@ use crate::console::markup::{
 };
 use crate::console::visit::Visit;
 
-/// For each member, until all are asked for.
+/// The maximum rows for each member, unless the user asks for all.
 const ROWS_MAX: usize = 15;
 /// Root blockers that get a notice above the table.
 const NOTICES_MAX: usize = 3;
@@ -33,7 +33,7 @@ pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActi
     }))
 }
 
-/// A session, and how many sessions wait for it, directly or behind others.
+/// A session, and how many sessions wait for it, directly or indirectly.
 struct Ranked<'a> {
     session: &'a DatabaseSession,
     waiters: usize,
@@ -46,7 +46,8 @@ impl Ranked<'_> {
     }
 }
 
-/// Root blockers come first, then the sessions that wait. In both, the one that blocks the most leads.
+/// Root blockers come first, then the sessions that wait. Each group is sorted by the number of sessions blocked,
+/// highest first.
 fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
     let ranked =
         sessions.iter().map(|session| Ranked { session, waiters: count_waiters(sessions, session.pid) });
@@ -56,9 +57,9 @@ fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
     ranked
 }
 
-/// How many sessions wait for this one, directly or behind others.
+/// How many sessions wait for this one, directly or indirectly.
 pub fn count_waiters(sessions: &[DatabaseSession], pid: u32) -> usize {
-    // In a deadlock the waits form a circle, until PostgreSQL breaks it.
+    // In a deadlock the waits form a cycle, until PostgreSQL breaks it.
     let mut found = BTreeSet::from([pid]);
     loop {
         let before = found.len();

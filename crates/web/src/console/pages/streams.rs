@@ -12,7 +12,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, read};
 
-/// A stream's page names so many of its tables, and counts the rest.
+/// A stream's page lists at most this many of its tables, and counts the rest.
 const TABLES_SHOWN_MAX: usize = 50;
 
 /// The stream that the path names.

@@ -193,7 +193,7 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
 }
 
 async fn health(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
-    // Without a leader, this node would take every agent for silent.
+    // Without a leader, this node would show every agent as not reporting.
     visit.require_leader()?;
     let request = v1::GetHealthRequest { tenant: tenant.id.clone(), read: local() };
     let health = DatabaseServiceClient::new(visit.channel()).get_health(read(request)).await?.into_inner();

@@ -171,7 +171,7 @@ fn health_cell(visit: &Visit, overview: Option<&v1::TenantOverview>) -> Markup {
     lines([badge(tone, visit.word(overview.health().as_str_name())), reason])
 }
 
-/// 100 % is one statement that runs all the time.
+/// A load of 100 % equals one statement that runs all the time.
 fn load_cell(visit: &Visit, load: Option<&v1::tenant_overview::Load>) -> Markup {
     let Some(load) = load else {
         return muted(visit.t("not checked"));

@@ -10,7 +10,7 @@ use crate::rest::route::{Parameter, Place, Route};
 /// Messages below this depth are left out.
 const DEPTH_MAX: usize = 3;
 
-/// The text of each string field whose full name ends like this. The first row that applies counts.
+/// Sample texts for string fields, by the suffix of the field's full name. The first matching row wins.
 #[rustfmt::skip]
 const SAMPLES: &[(&[&str], &str)] = &[
     (&["CloneTenantRequest.slug", "CloneMaskedRequest.slug"], "cho-ray-copy"),

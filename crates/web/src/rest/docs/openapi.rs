@@ -19,7 +19,7 @@ Manages a fleet of PostgreSQL servers with one database per tenant. Any registry
 - **Lists.** Send `next_page_token` as `page_token` until it is empty.
 - **Compatibility.** Later releases add routes, fields and enum values. Ignore those that you do not know.";
 
-/// A status of errors, and which routes can return it.
+/// An HTTP error status, and which routes can return it.
 struct Failure {
     status: u16,
     name: &'static str,
@@ -136,12 +136,12 @@ fn request_body(route: &Route, schemas: &mut Schemas) -> Json {
     body
 }
 
-/// Whether a repeated `Idempotency-Key` gets the first response. A join token's secret is not stored, so it cannot.
+/// Whether a repeated `Idempotency-Key` gets the first response. Not for a join token, whose secret is not stored.
 fn repeats_response(route: &Route) -> bool {
     has_header(route, IDEMPOTENCY_KEY) && route.rpc != Rpc::AccessCreateJoinToken
 }
 
-/// The call's name. Its further routes add their variables, as in `UpdateBackupPolicyByTenant`.
+/// The call's name. Additional routes of the same call append their variables, as in `UpdateBackupPolicyByTenant`.
 fn operation_id(route: &Route) -> String {
     let mut id = names::of(route.call.full_name()).to_owned();
     let first = ROUTES.iter().find(|known| known.rpc == route.rpc);

@@ -1,4 +1,4 @@
-//! Generates the Postman collection: a tenant's life that newman can run, and then every route.
+//! Generates the Postman collection: a tenant lifecycle that newman can run, and then every route.
 
 use reeve_proto::Rpc;
 use serde_json::{Map, Value as Json, json};
@@ -83,7 +83,7 @@ fn request(route: &Route, path: &str, query: Vec<Json>, body: Option<Json>, key:
     request
 }
 
-/// One request of the tenant's life.
+/// One request of the tenant lifecycle.
 struct Step {
     name: &'static str,
     rpc: Rpc,

@@ -15,7 +15,7 @@ pub(super) const TIMESTAMP: &str = "google.protobuf.Timestamp";
 pub(super) const DURATION: &str = "google.protobuf.Duration";
 pub(super) const STRUCT: &str = "google.protobuf.Struct";
 
-/// Whether JSON has a form of its own for the message.
+/// Whether the message is a well-known type with a special JSON form.
 pub(super) fn is_well_known(message: &MessageDescriptor) -> bool {
     [TIMESTAMP, DURATION, STRUCT].contains(&message.full_name())
 }

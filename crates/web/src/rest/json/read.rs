@@ -18,7 +18,7 @@ use crate::rest::names;
 const DEPTH_MAX: usize = 16;
 /// A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 200_000;
-/// An error repeats this much of an unknown name.
+/// An error quotes at most this many characters of an unknown name.
 const NAME_CHARS_MAX: usize = 64;
 /// The longest duration that protobuf allows.
 const DURATION_SECONDS_MAX: i128 = 315_576_000_000;
@@ -124,7 +124,7 @@ fn single(kind: &Kind, json: &Json, at: &str) -> Result<Value, Status> {
     value.ok_or_else(|| error::field(at, format!("must be {expected}")))
 }
 
-/// Either alphabet, with or without padding.
+/// Decodes Base64 in the standard or the URL-safe alphabet, with or without padding.
 fn bytes(text: &str) -> Option<Value> {
     let text = text.trim_end_matches('=').replace('-', "+").replace('_', "/");
     Some(Value::Bytes(STANDARD_NO_PAD.decode(text).ok()?.into()))
@@ -181,7 +181,7 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
 fn may_be_rounded(json: &Json) -> bool {
     match json.as_i64() {
         Some(integer) => integer.unsigned_abs() > EXACT_MAX,
-        // With a point or an exponent, the parser has rounded it already.
+        // A number with a decimal point or an exponent was already rounded by the parser.
         None => json.as_f64().is_some_and(|number| number.abs() >= EXACT_MAX as f64),
     }
 }

@@ -17,7 +17,7 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, Tone, badge, block, join, message, muted, text};
 use crate::console::visit::Visit;
 
-/// The rest of the page waits no longer for an agent. The registry keeps a later answer for the next refresh.
+/// How long the page waits for an agent. The registry keeps a late response for the next refresh.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS_LISTED: usize = 10;
 
@@ -73,7 +73,7 @@ fn show(visit: &Visit, history: &v1::GetLoadHistoryResponse) -> Markup {
 struct Chart<'a> {
     title: String,
     caption: String,
-    /// What a screen reader says in place of the picture.
+    /// The text that a screen reader announces instead of the chart.
     label: String,
     top: String,
     plot: Plot,
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chart_says_in_words_what_it_shows_and_what_is_missing() {
+    fn a_chart_has_a_text_description_and_names_missing_data() {
         let visit = Visit::with_role(Role::Operator, "");
         let noon = Stamp(12 * 3_600_000);
         let mut history = v1::GetLoadHistoryResponse {

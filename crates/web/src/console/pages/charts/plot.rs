@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_neither_zero_nor_a_line() {
+    fn a_gap_is_not_drawn_as_zero_or_bridged_by_a_line() {
         let figure = |mean, peak| Some(Figure { mean, peak });
         let series = [None, figure(0.0, 0.0), figure(0.0, 10.0), None, None, figure(5.0, 5.0)];
         assert_eq!(

@@ -15,7 +15,7 @@ use crate::system::os;
 use crate::system::pid_file::PidFile;
 use crate::system::process::Process;
 
-/// An agent's process; its instance lives on when it dies.
+/// An agent's process. Its PostgreSQL instance keeps running when the agent dies.
 pub struct Agent {
     name: String,
     region: String,
@@ -90,7 +90,7 @@ impl Agent {
         &self.postgres
     }
 
-    /// Its settings, for its program's other verbs.
+    /// The path of its configuration file, for running other `reeve-agent` subcommands.
     pub fn config(&self) -> &Path {
         &self.config
     }
@@ -102,7 +102,7 @@ impl Agent {
         Ok(anyhow::Context::context(listen, "no http.listen")?.to_owned())
     }
 
-    /// Gets its identity with a token, as on a real machine.
+    /// Obtains its certificates with a join token, as on a real machine.
     pub(crate) async fn join(&self, token: &JoinToken) -> Result<()> {
         os::write_secret(&self.token_file, &token.to_string())?;
         let args: [OsString; 5] = [
@@ -124,7 +124,7 @@ impl Agent {
         self.identity.has_expired()
     }
 
-    /// A variable of its environment, from its next start on.
+    /// Sets an environment variable, which takes effect at the next start.
     pub fn set_env(&self, key: &str, value: &str) {
         self.process.set_env(key, value);
     }
@@ -133,12 +133,13 @@ impl Agent {
         self.process.start()
     }
 
-    /// SIGKILL: no farewell, no flush. Its PostgreSQL goes on.
+    /// Kills the agent with SIGKILL. Its PostgreSQL keeps running.
     pub fn kill9(&self) -> Result<()> {
         self.process.kill9()
     }
 
-    /// SIGKILL, and it is not restarted whatever the fleet's restart policy. Its guard and PostgreSQL go on.
+    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. Its guard and PostgreSQL keep
+    /// running.
     pub fn kill9_and_keep_down(&self) -> Result<()> {
         self.process.retire();
         self.process.kill9()
@@ -169,7 +170,7 @@ impl Agent {
         self.process.is_running()
     }
 
-    /// Everything it printed.
+    /// The path of its log file.
     pub fn log(&self) -> &Path {
         self.process.log()
     }

@@ -17,14 +17,14 @@ use crate::{Fleet, free_ports, http, poll};
 const NAME: &str = "clinic";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running clinic; it ends with this value.
+/// A running clinic. Dropping it stops the process.
 pub struct Clinic {
     process: Process,
     addr: String,
 }
 
 impl Clinic {
-    /// Enrols it as a service, starts its program with these further settings, and waits until it listens.
+    /// Enrolls it as a service, starts its program with these additional settings, and waits until it listens.
     pub async fn start(fleet: &Fleet, program: &Path, settings: &[(&str, &str)]) -> Result<Clinic> {
         ensure!(
             program.is_file(),
@@ -54,7 +54,8 @@ impl Clinic {
         &self.addr
     }
 
-    /// One request to this host, with a bearer token or without; its status, and the answer, a text when it is no JSON.
+    /// Sends one request to this host, optionally with a bearer token. Returns the status and the JSON body; a body
+    /// that is not JSON is returned as a string.
     pub async fn ask(
         &self,
         request: &str,
@@ -73,7 +74,7 @@ impl Clinic {
         Ok((status.as_u16(), answer))
     }
 
-    /// A patient of this number comes to the hospital of this host.
+    /// Adds a visit by the patient with this medical record number, at this host's hospital.
     pub async fn add_visit(&self, host: &str, mrn: &str) -> Result<()> {
         let visit = json!({ "mrn": mrn, "family_name": "Lê", "given_name": "Lan", "reason": "fever" });
         let (status, answer) = self.ask("POST /visits", host, None, &visit.to_string()).await?;
@@ -81,7 +82,7 @@ impl Clinic {
         Ok(())
     }
 
-    /// The hospital that answers for this host, and the numbers of those who came last, the latest first.
+    /// Returns the hospital that serves this host, and the record numbers of its latest visits, newest first.
     pub async fn visits(&self, host: &str) -> Result<(String, Vec<String>)> {
         let (status, answer) = self.ask("GET /visits", host, None, "").await?;
         ensure!(status == 200, "{host}: {status} {answer}");
@@ -92,7 +93,7 @@ impl Clinic {
     }
 }
 
-/// A service's own certificate and key, as files.
+/// Enrolls a service, and writes its certificate and key to files.
 async fn identity(fleet: &Fleet) -> Result<Vec<(String, String)>> {
     let token = fleet.token(Role::Service, NAME, "", &[]).await?;
     let key = KeyRequest::generate()?;

@@ -17,7 +17,7 @@ pub(crate) struct AgentConfig {
     pub(crate) nodes: Vec<String>,
     pub(crate) port: u16,
     pub(crate) advertise_port: u16,
-    /// Where the other members of its group reach it, if not where clients do.
+    /// The port at which the other members of its group reach it, if that differs from the clients' port.
     pub(crate) replication_port: Option<u16>,
     pub(crate) run_as: Option<String>,
     pub(crate) schemas: Vec<(String, PathBuf)>,
@@ -40,7 +40,7 @@ impl AgentConfig {
         self.dir.join("sock")
     }
 
-    /// Writes it and gives back where.
+    /// Writes the file and returns its path.
     pub(crate) fn write(&self) -> Result<PathBuf> {
         let mut top = Table::new();
         top.insert("name".into(), self.name.clone().into());
@@ -107,7 +107,7 @@ fn section(keys: Vec<(&'static str, Value)>) -> Value {
     table(keys.into_iter().map(|(key, value)| (key.to_owned(), value)))
 }
 
-/// An agent's settings on top of those for a disk that others fill too: only a full one counts as low.
+/// Adds defaults for a disk that is shared with other programs: only a full disk counts as low on space.
 pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     let health = table([("min_free_disk_mb".to_owned(), Value::from(1))]);
     let mut merged = Table::from_iter([("health".to_owned(), health)]);
@@ -115,7 +115,7 @@ pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     merged
 }
 
-/// A node's settings on top of those for a developer's machine, where little disk space is kept back.
+/// Adds defaults for a developer's machine, where a node reserves little disk space.
 pub(crate) fn for_development(settings: &Table) -> Table {
     let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));
     let mut merged = Table::from_iter([("disk".to_owned(), table(disk))]);

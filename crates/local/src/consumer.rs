@@ -1,5 +1,5 @@
-//! A consumer of change streams: applies their events as `docs/reference/change-events.md` says, and notes each that
-//! does not fit the rows it has.
+//! A test consumer of change streams. It applies events as `docs/reference/change-events.md` specifies, and records
+//! each event that contradicts its rows.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -25,11 +25,11 @@ pub enum Behaviour {
     Store,
     /// Responds with 503, and stores nothing.
     Refuse,
-    /// Stores the events, and closes the connection without a response, as a sink that is killed just then.
+    /// Stores the events and closes the connection without a response, like a sink that is killed at that moment.
     StoreAndCrash,
 }
 
-/// What a [`Consumer`] has got so far.
+/// What a [`Consumer`] has received so far.
 #[derive(Default)]
 pub struct Received {
     pub behaviour: Behaviour,
@@ -44,14 +44,15 @@ pub struct Received {
 pub struct Replica {
     /// By `schema.table`, and then by key. Rows without a key share the key `null`.
     tables: BTreeMap<String, BTreeMap<String, Vec<Value>>>,
-    /// It has a whole snapshot, and no gap came after it.
+    /// Whether it has a complete snapshot, with no gap after it.
     pub is_complete: bool,
-    /// The tables that are being sent again. Only checks use it: the rows follow from the events of release 0.2 alone.
+    /// The tables that are being sent again. This is only for assertions: the rows are built solely from the event
+    /// kinds of release 0.2.
     pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,
     pub duplicates: u64,
-    /// Each is a fault of the stream: an event out of order, or one that contradicts the rows.
+    /// Faults of the stream: events that are out of order or contradict the rows.
     pub errors: Vec<String>,
     seen: HashSet<String>,
     last_id: String,
@@ -80,12 +81,12 @@ impl Consumer {
         self.received().behaviour = behaviour;
     }
 
-    /// Requests wait while this is held.
+    /// Locks the received data. Requests wait while the guard is held.
     pub fn received(&self) -> MutexGuard<'_, Received> {
         self.received.lock()
     }
 
-    /// A copy of what it has of a tenant.
+    /// A copy of a tenant's replica.
     pub fn replica(&self, tenant_id: &str) -> Replica {
         self.received().replicas.get(tenant_id).cloned().unwrap_or_default()
     }
@@ -132,7 +133,7 @@ impl Received {
 }
 
 impl Replica {
-    /// Takes the stream's next event, which may be a duplicate.
+    /// Applies the stream's next event, which may be a duplicate.
     pub fn apply(&mut self, event: Value) {
         let id = text(&event["id"]).to_owned();
         if !self.seen.insert(id.clone()) {
@@ -156,7 +157,7 @@ impl Replica {
         self.tables.keys().cloned().collect()
     }
 
-    /// In no particular order.
+    /// A table's rows, in no particular order.
     pub fn rows(&self, table: &str) -> Vec<Value> {
         let by_key = self.tables.get(table).into_iter().flat_map(BTreeMap::values);
         by_key.flatten().cloned().collect()

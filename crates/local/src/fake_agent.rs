@@ -22,17 +22,17 @@ use crate::poll::until;
 
 const BEAT: Duration = Duration::from_secs(1);
 const DIAL_AGAIN: Duration = Duration::from_millis(200);
-/// No PostgreSQL listens there, and nobody asks it for anything.
+/// The reported PostgreSQL port. Nothing listens there, and nothing connects to it.
 const PORT: u32 = 5432;
 
-/// As many as one page lists.
+/// The maximum number of fake agents, which is one page of the group listing.
 const HANDS_MAX: u32 = 1_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The revision of each record that it was handed, by subject: a real agent is not handed them again either.
+/// The revision of each signed record received, by subject. Like a real agent, it reports them to avoid resends.
 type RecordRevisions = BTreeMap<String, u64>;
 
-/// A region with so many hands, each of a group of its own. They work until what is given back is dropped.
+/// Creates a region with `count` fake agents, each in its own group. They run until the returned set is dropped.
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
     ensure!(count <= HANDS_MAX as usize, "{count} fake agents; at most {HANDS_MAX} are supported");
     let order = CreateRegionRequest {
@@ -74,11 +74,11 @@ async fn enlist(fleet: &Fleet, name: &str, region: &str) -> Result<Api> {
     Ok(Api::connect(&fleet.addresses(), &joined.identity.credentials)?)
 }
 
-/// Works until it is aborted.
+/// Runs the agent's sessions until the task is aborted.
 async fn work(api: Api) {
     let mut held = RecordRevisions::new();
     loop {
-        // A session ends with its node; the next node hears the same again.
+        // A session ends when its node stops, so reconnect.
         let _ = session(&api, &mut held).await;
         tokio::time::sleep(DIAL_AGAIN).await;
     }

@@ -23,7 +23,7 @@ pub(crate) async fn send(address: &str, request: Request<String>) -> Result<(Sta
     Ok((head.status, body))
 }
 
-/// The same, with the response's headers.
+/// Like `send`, but also returns the response's headers.
 pub(crate) async fn exchange(address: &str, request: Request<String>) -> Result<Response<String>> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

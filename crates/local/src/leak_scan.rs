@@ -3,7 +3,7 @@
 //! Secrets are recognised by their format, so their values need not be known: passwords and token secrets are 256 bits
 //! in base64url, and all private keys share a prefix.
 //!
-//! Whoever runs all tests names a report in `REEVE_LEAK_REPORT`; each fleet adds to it as it ends, however it ends.
+//! If `REEVE_LEAK_REPORT` names a file, each fleet appends its scan to that report when it ends, even after a failure.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -13,23 +13,24 @@ use reeve_client::JoinToken;
 
 /// 256 bits in base64url.
 const SECRET_CHARS: usize = 43;
-/// Letters of either case that all but one in 50 000 secrets have.
+/// The minimum number of both upper-case and lower-case letters. Only one secret in 50,000 has fewer.
 const CASE_MIN: usize = 5;
 /// How a P-256 key begins, as PKCS #8 in base64.
 const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
 /// MessagePack's `str 8`.
 const SHORT_TEXT: u8 = 0xd9;
-/// Parts of the names of files whose purpose is to hold a secret, or a disk with such files.
+/// Files whose names contain one of these are skipped. They are meant to hold secrets, or are disk images with such
+/// files.
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
-/// Searches these files and folders. `root_key` is the key provider's, which has no shape.
+/// Searches these files and folders. The root key must be passed in, because it has no recognisable format.
 pub fn search(paths: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> ScanResult {
     let mut search = ScanResult::default();
     paths.into_iter().for_each(|path| search.scan_path(&path, root_key));
     search
 }
 
-/// Adds a search to the report. It is made only if a report is wanted.
+/// Runs a search and appends its result to the report, if `REEVE_LEAK_REPORT` is set.
 pub fn report(search: impl FnOnce() -> ScanResult) {
     let Some(report) = std::env::var_os("REEVE_LEAK_REPORT") else {
         return;
@@ -42,17 +43,17 @@ pub fn report(search: impl FnOnce() -> ScanResult) {
     }
 }
 
-/// How much was read, and what came of it.
+/// How much was scanned, and what was found.
 #[derive(Debug, Default)]
 pub struct ScanResult {
     files: usize,
     bytes: usize,
-    /// A line for each file that holds one.
+    /// One line for each file that contains a secret.
     pub found: String,
 }
 
 impl ScanResult {
-    /// What is gone holds none.
+    /// Scans a file or folder. A path that no longer exists is skipped.
     fn scan_path(&mut self, path: &Path, root_key: Option<&str>) {
         let Ok(about) = fs::symlink_metadata(path) else {
             return;
@@ -76,23 +77,24 @@ impl ScanResult {
     }
 }
 
-/// Where the first one begins.
+/// The offset of the first secret.
 fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
     let mut at = 0;
     while let Some(next) = log.get(at..at + SECRET_CHARS) {
-        // Half of what databases and logs have room for is empty.
+        // Skip zeroed blocks quickly; they make up about half of database and log files.
         if log[at..].starts_with(&[0; 1024]) {
             at += 1024;
             continue;
         }
-        // Most words are short: looked at from behind, many are passed at once.
+        // Search the window backwards for a non-base64 byte, to skip many short words at once.
         if let Some(gap) = next.iter().rposition(|byte| !is_letter(*byte)) {
             at += gap + 1;
             continue;
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // What is padded is a certificate's or a SCRAM verifier's, also where the end of a page has cut it off.
+        // Padded base64 belongs to a certificate or a SCRAM verifier. The prefix check covers a verifier that is cut
+        // off at the end of a page.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
         let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
@@ -104,13 +106,14 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
     None
 }
 
-/// Of any base64: a part of a certificate's line is no word.
+/// Accepts both base64 alphabets, so that a fragment of a certificate's line is not taken for a secret.
 fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_+/".contains(&byte)
 }
 
-/// MessagePack and protobuf write a text behind its length, which is a letter for a password: `+`. Before that stands the
-/// mark of a short text, or a field's tag. Whatever follows may begin with letters, too.
+/// Detects a secret in MessagePack or protobuf. Both prefix a string with its length, and 43 is the base64 character
+/// `+`. Before the length comes the `str 8` marker or a field tag. The bytes after the string may also look like
+/// base64.
 fn is_packed(word: &[u8], before: Option<&u8>) -> bool {
     let is_tag = |byte: &u8| byte & 7 == 2 && *byte > b'\n' && !byte.is_ascii_graphic();
     let text = word.strip_prefix(b"+").and_then(|text| text.get(..SECRET_CHARS));
@@ -122,9 +125,10 @@ fn is_secret(word: &[u8]) -> bool {
         return std::str::from_utf8(word).is_ok_and(|word| JoinToken::parse(word).is_ok());
     }
     let count = |kind: fn(&u8) -> bool| word.iter().filter(|byte| kind(byte)).count();
-    // A name may be as long, or a piece of a checksum, but is not written like that.
+    // A name or a part of a checksum may have the same length, but does not mix cases like a secret.
     let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
-    // Capitalized words with underscores, as PostGIS names its datums. Fewer than one in 5,000 secrets look like that.
+    // Exclude capitalized words joined by underscores, such as PostGIS's datum names. Fewer than one secret in 5,000
+    // looks like that.
     let inner_capitals =
         word.windows(2).filter(|pair| pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase());
     let is_name = count(|byte| *byte == b'_') >= inner_capitals.count() + 3;
@@ -138,7 +142,7 @@ mod tests {
     const SECRET: &str = "Qs3Ga7ZxV0DH-k2mB_9tLw4uYcN8eRj1oPf6iXhT5aE";
 
     #[test]
-    fn a_secret_is_found_wherever_it_stands() {
+    fn secret_is_found_in_any_context() {
         let token = JoinToken::mint([7; 32]).unwrap();
         for (log, at) in [
             (SECRET.to_owned(), 0),
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_found_behind_its_length() {
+    fn length_prefixed_secret_is_found() {
         // A credential in protobuf; a list of a password and the number 97 in MessagePack.
         for (before, behind) in [(&b"\x12"[..], &b"\x18\x01"[..]), (b"\x92\xd9", b"a")] {
             let packed = [before, &[SECRET.len() as u8], SECRET.as_bytes(), behind].concat();
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_is_as_long_is_no_secret() {
+    fn other_text_of_the_same_length_is_not_a_secret() {
         for log in [
             String::new(),
             "a_name_that_is_as_long_as_a_secret_of_reeve".to_owned(),
@@ -181,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_is_searched_but_a_secrets_home_and_the_secret_is_not_repeated() {
+    fn secret_files_are_skipped_and_the_report_omits_the_secret() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("wal")).unwrap();
         for (name, text) in [("n1.log", "it starts"), ("token", SECRET), ("wal/000.wal", SECRET)] {

@@ -25,13 +25,13 @@ pub struct Node {
     web: String,
 }
 
-/// What a node is made of.
+/// The settings from which a node is created.
 pub(crate) struct NodeSpec<'a> {
     pub(crate) id: u64,
     pub(crate) program: &'a Path,
     pub(crate) config: PathBuf,
     pub(crate) dir: &'a Path,
-    /// The hop in front of its API.
+    /// The address of the proxy in front of its API.
     pub(crate) address: String,
     pub(crate) http: String,
     pub(crate) web: String,
@@ -62,7 +62,7 @@ impl Node {
         self.id
     }
 
-    /// Its API through a hop.
+    /// Its API address, through its proxy.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -82,12 +82,12 @@ impl Node {
         format!("http://{}", self.web)
     }
 
-    /// An admin's calls to this node and no other.
+    /// An admin client for this node only.
     pub fn api(&self) -> Api {
         self.api.clone()
     }
 
-    /// Gets its identity with a token, as on a real machine.
+    /// Obtains its certificate with a join token, as on a real machine.
     pub(crate) async fn join(&self, token: &JoinToken) -> Result<()> {
         os::write_secret(&self.token_file, &token.to_string())?;
         let args: [OsString; 5] = [
@@ -114,7 +114,7 @@ impl Node {
         self.process.run_once(args).await
     }
 
-    /// A variable of its environment, from its next start on.
+    /// Sets an environment variable, which takes effect at the next start.
     pub fn set_env(&self, key: &str, value: &str) {
         self.process.set_env(key, value);
     }
@@ -123,17 +123,17 @@ impl Node {
         self.process.start()
     }
 
-    /// SIGKILL: no farewell, no flush.
+    /// Kills it with SIGKILL.
     pub fn kill9(&self) -> Result<()> {
         self.process.kill9()
     }
 
-    /// SIGTERM, and SIGKILL when it does not leave.
+    /// Stops it with SIGTERM, and with SIGKILL after a timeout.
     pub async fn stop(&self) -> Result<()> {
         self.process.stop().await
     }
 
-    /// Halts it where it stands.
+    /// Pauses it with SIGSTOP.
     pub fn pause(&self) {
         self.process.pause();
     }
@@ -142,7 +142,7 @@ impl Node {
         self.process.resume();
     }
 
-    /// SIGHUP: it renews its certificate now.
+    /// Sends SIGHUP, which makes it renew its certificate now.
     pub fn renew_certificate(&self) {
         self.process.hang_up();
     }
@@ -161,12 +161,12 @@ impl Node {
         self.process.is_running()
     }
 
-    /// Its process, while it runs.
+    /// Its process id, while it runs.
     pub fn pid(&self) -> Option<i32> {
         self.process.pid()
     }
 
-    /// How its last life ended, if it has ended by itself.
+    /// The exit code of its last run, if it has exited by itself.
     pub fn exit_code(&self) -> Option<i32> {
         self.process.exit_code()
     }
@@ -176,7 +176,7 @@ impl Node {
         &self.data_dir
     }
 
-    /// Everything it printed.
+    /// The path of its log file.
     pub fn log(&self) -> &Path {
         self.process.log()
     }

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_condition_is_met_or_named() {
+    async fn until_returns_the_value_or_names_the_unmet_condition() {
         let mut checks = 0;
         let met = until("three", Duration::from_secs(5), async || {
             checks += 1;

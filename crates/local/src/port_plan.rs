@@ -12,16 +12,16 @@ use crate::poll::until;
 use crate::system::{os, ports};
 
 pub(crate) const FILE: &str = "fleet.json";
-/// More than a machine would hold; a mistyped number is refused before it forks.
+/// The maximum number of nodes, so that a mistyped count is rejected before any process starts.
 const NODES_MAX: u64 = 7;
 const PORTS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// All ports of a fleet, by party.
+/// All ports of a fleet, by node and agent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PortPlan {
     pub(crate) cluster: String,
     pub(crate) nodes: Vec<NodePorts>,
-    /// Nodes that may be added: the others know already where they would reach them.
+    /// Nodes that may be added later. The other nodes' configuration already has their addresses.
     #[serde(default)]
     pub(crate) spares: VecDeque<NodePorts>,
     pub(crate) agents: Vec<AgentPorts>,
@@ -33,12 +33,12 @@ pub(crate) struct NodePorts {
     pub(crate) api: u16,
     pub(crate) peer: u16,
     pub(crate) http: u16,
-    /// The REST API and the console. 0 in the file of a release that had neither.
+    /// The port of the REST API and the console. It is 0 in a file from a release that had neither.
     #[serde(default)]
     pub(crate) web: u16,
-    /// The hop from clients to its API.
+    /// The port of the proxy from clients to its API.
     pub(crate) client_hop: u16,
-    /// The hops from it to the other nodes.
+    /// The ports of the proxies from this node to the others.
     pub(crate) peer_hops: BTreeMap<u64, u16>,
 }
 
@@ -46,22 +46,22 @@ pub(crate) struct NodePorts {
 pub(crate) struct AgentPorts {
     pub(crate) name: String,
     pub(crate) region: String,
-    /// `None`: the group that is named after it.
+    /// The agent's group; `None` if the group is named after the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<String>,
     pub(crate) http: u16,
     pub(crate) postgres: u16,
-    /// The hop from clients to its PostgreSQL.
+    /// The port of the proxy from clients to its PostgreSQL.
     pub(crate) client_hop: u16,
-    /// The hop from the other members of its group to its PostgreSQL. Without one, they use the clients'.
+    /// The port of the proxy from the other members to its PostgreSQL. Without one, they use the clients' proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication_hop: Option<u16>,
-    /// The hops from it to the nodes.
+    /// The ports of the proxies from this agent to the nodes.
     pub(crate) node_hops: BTreeMap<u64, u16>,
 }
 
 impl PortPlan {
-    /// Draws free ports for a new fleet: one agent with one PostgreSQL in each region.
+    /// Allocates free ports for a new fleet, with one agent and its PostgreSQL in each region.
     pub(crate) fn draw(cluster: &str, nodes: u64, spares: u64, regions: &[String]) -> Result<PortPlan> {
         let all = nodes + spares;
         ensure!(
@@ -110,7 +110,7 @@ impl PortPlan {
         Ok(plan)
     }
 
-    /// Gives each agent a hop for replication.
+    /// Gives each agent a proxy for replication.
     pub(crate) fn with_replication_hops(mut self) -> Result<PortPlan> {
         for agent in &mut self.agents {
             agent.replication_hop = ports::free(1)?.pop();
@@ -118,7 +118,7 @@ impl PortPlan {
         Ok(self)
     }
 
-    /// Draws a name and free ports for one more member of a group.
+    /// Chooses a name and free ports for one more member of a group.
     pub(crate) fn draw_member(&self, group: &str, region: &str) -> Result<AgentPorts> {
         let peer = self.agents.iter().find(|agent| agent.group() == group);
         let peer = peer.with_context(|| format!("there is no group {group}"))?;
@@ -141,7 +141,7 @@ impl PortPlan {
         Ok(member)
     }
 
-    /// Draws free ports for an agent of an external group. The plan does not keep them: no client knows them.
+    /// Allocates free ports for an agent of an external group. They are not saved, because no client uses them.
     pub(crate) fn draw_external(&self, name: &str, region: &str, group: &str) -> Result<AgentPorts> {
         let mut free = ports::free(1 + self.nodes.len())?.into_iter();
         let mut next = || free.next().context("ports ran out");
@@ -165,7 +165,7 @@ impl PortPlan {
         open(hops, self.links_of_agent(agent)).await
     }
 
-    /// Adds a member that was drawn, with its hops.
+    /// Adds a member from `draw_member`, and opens its proxies.
     pub(crate) async fn add_member(
         &mut self,
         member: AgentPorts,
@@ -191,7 +191,7 @@ impl PortPlan {
         }
     }
 
-    /// Takes the hops out: everybody is reached where it listens.
+    /// Removes the proxies, so that every process is reached at its own port.
     pub(crate) fn direct(mut self) -> PortPlan {
         let api_of = self.api_ports();
         for node in self.nodes.iter_mut().chain(&mut self.spares) {
@@ -208,7 +208,7 @@ impl PortPlan {
         self.nodes.iter().map(|node| (node.id, node.api)).collect()
     }
 
-    /// The plan kept in a folder; none when there is no fleet yet.
+    /// Loads the plan from a folder; `None` if the folder has no fleet yet.
     pub(crate) fn load(dir: &Path) -> Result<Option<PortPlan>> {
         let path = dir.join(FILE);
         let text = match std::fs::read_to_string(&path) {
@@ -225,7 +225,7 @@ impl PortPlan {
         Ok(Some(plan))
     }
 
-    /// Nothing listens on the plan's own ports yet, so those may be drawn too and must be skipped.
+    /// Allocates the missing web ports. The plan's other ports are not in use yet, so they must be skipped explicitly.
     fn draw_web_ports(&mut self) -> Result<()> {
         let planned = self.ports();
         let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;
@@ -236,7 +236,7 @@ impl PortPlan {
         Ok(())
     }
 
-    /// Waits until everybody could listen: a fleet that just ended takes a moment to let go.
+    /// Waits until all ports are free. A fleet that has just stopped may hold them for a moment.
     pub(crate) async fn wait_ports(&self) -> Result<()> {
         until("the ports this fleet was created with", PORTS_TIMEOUT, async || {
             let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
@@ -245,12 +245,12 @@ impl PortPlan {
         .await
     }
 
-    /// Keeps it; from now on the folder holds a fleet.
+    /// Saves the plan, which marks the folder as containing a fleet.
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         os::write(&dir.join(FILE), &serde_json::to_string_pretty(self)?)
     }
 
-    /// Opens a hop for every link that has one.
+    /// Opens the proxies of all links.
     pub(crate) async fn open_hops(&self) -> Result<FaultProxies> {
         let mut hops = FaultProxies::default();
         let mut links: Vec<ProxyRoute> = self.nodes.iter().flat_map(|node| self.links_from(node)).collect();
@@ -259,7 +259,7 @@ impl PortPlan {
         Ok(hops)
     }
 
-    /// The ways to its PostgreSQL, and from it to the nodes.
+    /// The proxy routes to an agent's PostgreSQL, and from the agent to the nodes.
     fn links_of_agent(&self, agent: &AgentPorts) -> Vec<ProxyRoute> {
         let (name, api_of) = (&agent.name, self.api_ports());
         let mut links = vec![(format!("client->pg {name}"), agent.client_hop, agent.postgres)];
@@ -271,7 +271,7 @@ impl PortPlan {
         links
     }
 
-    /// Makes a node of the next spare one, with hops to the others and from them.
+    /// Turns the next spare into a node, and opens its proxies to and from the other nodes.
     pub(crate) async fn take_spare(&mut self, hops: &mut FaultProxies) -> Result<NodePorts> {
         let node = self.spares.pop_front().context(
             "no further node was planned for; ask for more with Builder::spares before the fleet is made",
@@ -284,12 +284,12 @@ impl PortPlan {
         Ok(node)
     }
 
-    /// Forgets a node that is gone for good.
+    /// Removes a node that has left the cluster.
     pub(crate) fn forget(&mut self, id: u64) {
         self.nodes.retain(|node| node.id != id);
     }
 
-    /// The way to its API, and the ways from it to the others that are there.
+    /// The proxy routes to a node's API, and from the node to the other current nodes.
     fn links_from(&self, node: &NodePorts) -> Vec<ProxyRoute> {
         let client = (format!("client->n{}", node.id), node.client_hop, node.api);
         let others = self.nodes.iter().filter(|other| other.id != node.id);
@@ -312,7 +312,7 @@ impl PortPlan {
     }
 }
 
-/// A hop's name, where it listens and where it leads.
+/// A proxy's name, listening port and target port.
 type ProxyRoute = (String, u16, u16);
 
 fn link(from: &NodePorts, to: &NodePorts) -> Option<ProxyRoute> {
@@ -347,7 +347,7 @@ impl AgentPorts {
 }
 
 impl NodePorts {
-    /// Its API as everybody else reaches it.
+    /// The API address that other processes use.
     pub(crate) fn address(&self) -> String {
         local(self.client_hop)
     }
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_link_has_a_hop_and_every_port_is_its_own() {
+    async fn every_link_has_a_proxy_and_all_ports_differ() {
         let plan = PortPlan::draw("dev", 3, 0, &["vn".to_owned(), "eu".to_owned()]).unwrap();
         let mut ports = plan.ports();
         let count = ports.len();
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_direct_plan_has_no_hop_and_dials_the_doors_themselves() {
+    async fn direct_plan_has_no_proxies() {
         let plan = PortPlan::draw("dev", 3, 0, &["vn".to_owned()]).unwrap().direct();
         assert_eq!(plan.nodes[1].address(), local(plan.nodes[1].api));
         assert_eq!(plan.agents[0].node_hops[&3], plan.nodes[2].api);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_spare_node_gets_hops_both_ways_and_one_that_is_gone_loses_them() {
+    async fn added_node_gets_proxies_and_a_removed_node_loses_them() {
         let mut plan = PortPlan::draw("dev", 2, 1, &[]).unwrap();
         let mut hops = plan.open_hops().await.unwrap();
         assert_eq!(hops.names().count(), 4);
@@ -395,14 +395,14 @@ mod tests {
         for name in ["n1->n3", "n3->n1", "n2->n3", "n3->n2", "client->n3"] {
             assert!(hops.get(name).is_ok(), "{name}");
         }
-        assert!(plan.take_spare(&mut hops).await.is_err(), "no more were planned");
+        assert!(plan.take_spare(&mut hops).await.is_err(), "no spare is left");
         plan.forget(1);
         hops.drop_around("n1");
         assert_eq!(hops.names().count(), 4);
     }
 
     #[test]
-    fn a_plan_comes_back_as_it_was_saved() {
+    fn plan_round_trips_through_its_file() {
         let dir = tempfile::tempdir().unwrap();
         assert!(PortPlan::load(dir.path()).unwrap().is_none());
         let plan = PortPlan::draw("dev", 1, 0, &["vn".to_owned()]).unwrap();
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_plan_is_rejected() {
         assert!(PortPlan::draw("dev", 0, 2, &["vn".to_owned()]).is_err());
         assert!(PortPlan::draw("dev", 99, 0, &["vn".to_owned()]).is_err());
     }

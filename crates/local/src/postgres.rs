@@ -11,11 +11,11 @@ use tokio::process::Command;
 use crate::system::host;
 use crate::system::os::{self, ProcessIdentity};
 
-/// The agent's own role, which only the socket lets in.
+/// The agent's role, which can log in only over the Unix socket.
 const SUPERUSER: &str = "ctl_agent";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One instance.
+/// A PostgreSQL instance.
 #[derive(Clone, Debug)]
 pub struct Postgres {
     name: String,
@@ -42,12 +42,12 @@ impl Postgres {
         Postgres { superuser, ..self }
     }
 
-    /// Its own port, behind no hop.
+    /// The port that it listens on, without a proxy.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The port that resolutions name: a hop's.
+    /// The port that resolutions contain, which is that of its proxy.
     pub fn advertised_port(&self) -> u16 {
         self.advertised_port
     }
@@ -60,7 +60,7 @@ impl Postgres {
         &self.data_dir
     }
 
-    /// A command line that opens it as its owner, over the socket.
+    /// A `psql` command line that connects as the instance's owner, over the Unix socket.
     pub fn psql_hint(&self) -> String {
         let user = if os::is_root() {
             format!("setpriv --reuid {0} --regid {0} --init-groups ", os::POSTGRES_USER)
@@ -70,12 +70,12 @@ impl Postgres {
         format!("{user}psql -h {} -p {} -U {} postgres", self.socket_dir.display(), self.port, self.superuser)
     }
 
-    /// The postmaster's number; none while it is down.
+    /// The postmaster's process id; `None` while it is down.
     pub fn pid(&self) -> Option<i32> {
         postmaster(&self.data_dir).map(|seen| seen.pid)
     }
 
-    /// SIGKILL to the postmaster; its children notice and leave.
+    /// Kills the postmaster with SIGKILL. Its children notice and exit.
     pub fn kill9(&self) -> Result<()> {
         let postmaster = postmaster(&self.data_dir).with_context(|| format!("{} is down", self.name))?;
         postmaster.signal(Signal::KILL);
@@ -83,9 +83,10 @@ impl Postgres {
         Ok(())
     }
 
-    /// SIGSTOP to all of its processes. Its agent and guard go on.
+    /// Stops all of its processes with SIGSTOP. Its agent and guard keep running.
     pub fn freeze(&self) {
-        // The postmaster goes first, so that it forks no more. The guard names the data folder too, but works elsewhere.
+        // Stop the postmaster first, so that it forks no more. The guard also has the data folder in its arguments, so
+        // select processes by their working directory.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
         for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {
@@ -97,7 +98,7 @@ impl Postgres {
         host::thaw(&self.data_dir);
     }
 
-    /// A shutdown that waits for nobody and needs no recovery afterwards.
+    /// A fast shutdown, which disconnects clients and needs no recovery afterwards.
     pub(crate) fn stop_fast(&self) {
         if let Some(postmaster) = postmaster(&self.data_dir) {
             postmaster.signal(Signal::INT);
@@ -109,8 +110,8 @@ impl Postgres {
         }
     }
 
-    /// Asks as the operating system's owner of the instance, over its socket: no network, no password.
-    /// Rows come back one per line, columns parted by `|`.
+    /// Runs SQL as the instance's operating system user, over the Unix socket and without a password. Returns one line
+    /// for each row, with `|` between the columns.
     pub async fn ask(&self, database: &str, sql: &str) -> Result<String> {
         let mut command = owner_command("psql");
         command
@@ -126,7 +127,7 @@ impl Postgres {
     }
 }
 
-/// A program that runs as the operating system's owner of the instances.
+/// A command that runs as the operating system user that owns the instances.
 pub(crate) fn owner_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = match os::is_root() {
         true => {
@@ -142,11 +143,11 @@ pub(crate) fn owner_command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// The postmaster of a data folder, by the file it keeps there.
+/// The postmaster of a data folder, according to `postmaster.pid`.
 pub(crate) fn postmaster(data_dir: &Path) -> Option<ProcessIdentity> {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
-    // The file outlives a killed postmaster, and its number may be another's by now.
+    // The file outlives a killed postmaster, and its process id may have been reused.
     ProcessIdentity::of(pid).filter(|_| works_in(pid, data_dir))
 }
 

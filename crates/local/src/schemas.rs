@@ -47,7 +47,7 @@ pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>>
     Ok(EXAMPLE_CHANNELS.map(|channel| (channel.to_owned(), dir.join(channel))).into())
 }
 
-/// Finds `deploy/examples`: above the executable, above the working folder, or in the sources built from.
+/// Finds `deploy/examples` above the executable, above the working folder, or in the source tree of this build.
 pub fn examples_dir() -> Result<PathBuf> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).to_owned();
     let starts = [std::env::current_exe().ok(), std::env::current_dir().ok(), Some(sources)];

@@ -15,13 +15,13 @@ use tonic::{Request, Status};
 use crate::poll::until;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest that a registry honours: on a slow machine a leader may have to be found first.
+/// The longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
-/// A stream that says nothing for so long is opened anew, perhaps at another node.
+/// A stream that is silent for this long is reopened, possibly on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// An order for a tenant with one domain, whose request id makes it safe to say again.
+/// A request to create a tenant with one domain. Its request id makes it safe to retry.
 pub fn order(slug: &str, domain: &str, region: &str, channel: &str) -> CreateTenantRequest {
     CreateTenantRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
@@ -34,7 +34,7 @@ pub fn order(slug: &str, domain: &str, region: &str, channel: &str) -> CreateTen
     }
 }
 
-/// Sends an order and gives back the operation that carries it out.
+/// Sends the request, and returns the operation that creates the tenant.
 pub async fn create(api: &Api, order: CreateTenantRequest) -> Result<Operation> {
     let slug = order.slug.clone();
     let mut order = Request::new(order);
@@ -43,12 +43,12 @@ pub async fn create(api: &Api, order: CreateTenantRequest) -> Result<Operation> 
     answer.into_inner().operation.with_context(|| format!("creating {slug} returned no operation"))
 }
 
-/// Whether it will not change any more by itself.
+/// Whether the operation has reached a state that it will not leave by itself.
 pub fn has_ended(operation: &Operation) -> bool {
     matches!(operation.state(), State::Done | State::Undone | State::Stuck)
 }
 
-/// Follows an operation to its end, telling each change; leader changes on the way do not matter.
+/// Follows an operation to its end, also across leader changes, and reports each change.
 pub async fn follow(
     api: &Api,
     id: &str,
@@ -70,7 +70,7 @@ pub async fn follow(
     ended.with_context(|| format!("operation {id} did not finish in {} s ({last})", timeout.as_secs()))
 }
 
-/// One stream of changes; none when it broke off or fell silent before the end.
+/// Follows one stream of changes. Returns `None` if it broke or went silent before the operation ended.
 async fn watch(
     api: &Api,
     id: &str,
@@ -90,7 +90,7 @@ async fn watch(
     Ok(None)
 }
 
-/// The first resolve of a tenant that was just made: whichever node answers may hear of it a moment later.
+/// Waits until a new tenant resolves. The node that answers may apply its creation a moment later.
 pub async fn wait_resolved(service: &Fleet, domain: &str) -> Result<Arc<Resolution>> {
     let selector = Selector::domain(domain)?;
     until(&format!("{domain} to resolve"), RESOLVE_TIMEOUT, async || {
@@ -99,7 +99,7 @@ pub async fn wait_resolved(service: &Fleet, domain: &str) -> Result<Arc<Resoluti
     .await
 }
 
-/// Waits until an operation has ended, however.
+/// Waits until an operation has ended, successfully or not.
 pub async fn ended(api: &Api, id: &str, timeout: Duration) -> Result<Operation> {
     follow(api, id, timeout, |_| {}).await
 }

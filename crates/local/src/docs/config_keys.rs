@@ -27,7 +27,7 @@ pub fn check_config_keys(heading: &str, defaults: &Value, sources: &[&str]) -> R
     }
     let rows = rows(&structs, "Config", "", "", defaults)?;
     super::check("reference/configuration.md", |page| {
-        // Emptying the table first keeps a new key beside the others of its section.
+        // Emptying the table first keeps a new key together with the others of its section.
         super::with_rows(&super::with_rows(page, heading, [])?, heading, rows)
     })
 }
@@ -56,7 +56,7 @@ fn rows(
             result.push(format!("| `{key}` | table | | {doc} |"));
             result.extend(rows(structs, entry, &format!("{key}.NAME."), "", &Value::Null)?);
         } else if default.is_object() && map_of.is_none() {
-            // A struct that several keys share cannot say which of them it describes.
+            // The docs of a struct that several keys share are generic, so prefix them with the key's own doc.
             let is_shared = fields.iter().filter(|field| field.rust_type == *rust_type).count() > 1;
             let parent_doc = if is_shared { format!("{doc} ") } else { String::new() };
             result.extend(rows(structs, rust_type, &format!("{key}."), &parent_doc, default)?);

@@ -21,7 +21,7 @@ pub(super) struct Listener {
 
 enum Socket {
     Listening(TcpListener),
-    /// Keeps the port, if that could be bound.
+    /// Not listening. The socket reserves the port, if it could be bound.
     Refusing(Option<TcpSocket>),
 }
 
@@ -38,7 +38,7 @@ impl Listener {
     pub(super) async fn accept(&mut self, faults: &watch::Receiver<FaultState>) -> io::Result<TcpStream> {
         loop {
             if let Some(target) = self.followed {
-                // A frozen link stands for a lost host, which refuses nothing.
+                // A frozen link simulates a lost host, which does not refuse connections.
                 let is_frozen = faults.borrow().mode == ProxyMode::Freeze;
                 self.set_listening(is_frozen || is_taken(target));
             }
@@ -53,7 +53,7 @@ impl Listener {
         }
     }
 
-    /// What fails is tried again at the next check.
+    /// Starts or stops listening. A failure is retried at the next check.
     fn set_listening(&mut self, should_listen: bool) {
         if matches!(
             (&self.socket, should_listen),
@@ -83,8 +83,8 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Whether something listens at a port of the loopback. A connection would appear in PostgreSQL's log. With
-/// SO_REUSEADDR on both sides, this bind fails only against a listener, and does not get in the way of a new one.
+/// Whether something listens on a loopback port. It tries to bind the port, because a connection would appear in
+/// PostgreSQL's log. With SO_REUSEADDR on both sides, the bind fails only against a listener, and blocks no new one.
 fn is_taken(port: u16) -> bool {
     bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
 }

@@ -26,42 +26,42 @@ use tokio::task::JoinHandle;
 use self::listener::Listener;
 use crate::system::host;
 
-/// What a hop does with the bytes and connections that come by.
+/// How a proxy treats connections and their bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyMode {
     Pass,
-    /// Connections are reset, and new ones too.
+    /// Existing and new connections are reset.
     Cut,
-    /// Connections are kept and new ones taken, but no byte moves: a machine that hangs.
+    /// Connections stay open and new ones are accepted, but no byte is forwarded, as if the machine had hung.
     Freeze,
     /// Every byte arrives this much later.
     Delay(Duration),
-    /// The same, and each connection carries at most this much in each direction.
+    /// Adds a delay, and limits each connection's bandwidth in each direction.
     Slow {
         bytes_per_second: u32,
         delay: Duration,
     },
-    /// Bytes from the caller are lost; those back to it arrive. Connections that lost any are reset after.
+    /// Drops the bytes from the caller. A connection that lost any is reset when the mode ends.
     DropForth,
-    /// Bytes back to the caller are lost; those from it arrive. Connections that lost any are reset after.
+    /// Drops the bytes sent back to the caller. A connection that lost any is reset when the mode ends.
     DropBack,
-    /// As a wire that loses packets looks to whoever speaks TCP: no byte is lost, but so many chunks of a hundred are
-    /// held up this long, and all behind them.
+    /// Simulates packet loss as a TCP user sees it: no byte is lost, but `percent` of the chunks are delayed by
+    /// `pause`, and so is the data after them.
     Stutter {
         percent: u8,
         pause: Duration,
     },
 }
 
-/// What all connections of a hop obey.
+/// The fault settings that apply to all of a proxy's connections.
 #[derive(Clone, Copy)]
 struct FaultState {
     mode: ProxyMode,
-    /// Connections from before the last of so many strandings are dead, and nobody is told.
+    /// The number of calls to `strand`. Connections opened before the last one silently drop all data.
     stranded: u64,
 }
 
-/// One link.
+/// The proxy of one link.
 pub struct FaultProxy {
     name: String,
     address: SocketAddr,
@@ -81,12 +81,12 @@ struct Branch {
 }
 
 impl FaultProxy {
-    /// Listens at `port` and leads to `target`, both on the loopback.
+    /// Listens on `port` and forwards to `target`, both on the loopback address.
     pub async fn open(name: &str, port: u16, target: u16) -> Result<FaultProxy> {
         FaultProxy::open_at(name, (Ipv4Addr::LOCALHOST, port).into(), target).await
     }
 
-    /// Listens at an address of its own, as a gateway of another network does.
+    /// Listens on the given address, like a gateway to another network.
     pub async fn open_at(name: &str, address: SocketAddr, target: u16) -> Result<FaultProxy> {
         FaultProxy::start(name, address, target, false)
     }
@@ -108,7 +108,7 @@ impl FaultProxy {
         Ok(FaultProxy { name: name.to_owned(), address, taken, weather, branches, task: Some(task) })
     }
 
-    /// Makes a link of its own for the connections from one host. All members of a group dial a peer at the same
+    /// Creates a separate link for the connections from one host. All members of a group connect to a peer at the same
     /// address, so the caller is identified by the process that owns the socket.
     pub(crate) fn branch(&self, name: &str, host_dir: PathBuf) -> FaultProxy {
         let taken = Arc::new(AtomicU64::new(0));
@@ -124,22 +124,22 @@ impl FaultProxy {
         }
     }
 
-    /// The link, as `n1->n2`.
+    /// The link's name, such as `n1->n2`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Where to dial instead of the target.
+    /// The address to connect to instead of the target.
     pub fn address(&self) -> String {
         self.address.to_string()
     }
 
-    /// Connections that came by so far.
+    /// The number of connections accepted so far.
     pub fn connections(&self) -> u64 {
         self.taken.load(Ordering::SeqCst)
     }
 
-    /// Changes what happens from now on, on open connections too.
+    /// Changes the mode, also for open connections.
     pub fn set(&self, mode: ProxyMode) {
         self.weather.send_modify(|weather| weather.mode = mode);
     }
@@ -148,7 +148,7 @@ impl FaultProxy {
         self.weather.borrow().mode
     }
 
-    /// What is open now is dead from here on, and neither end is told; new connections are as good as ever.
+    /// Makes all open connections drop their data from now on, without notifying either end. New connections work.
     pub fn strand(&self) {
         self.weather.send_modify(|weather| weather.stranded += 1);
     }
@@ -170,7 +170,7 @@ async fn serve(
     branches: Arc<Mutex<Vec<Branch>>>,
 ) {
     loop {
-        // Without a free descriptor there is nothing to do but try again with the next caller.
+        // An accept can fail for lack of file descriptors; just try again.
         let Ok(caller) = listener.accept(&weather).await else {
             tokio::task::yield_now().await;
             continue;
@@ -201,7 +201,7 @@ async fn find_branch(caller: &TcpStream, branches: Vec<Branch>) -> Option<Branch
 }
 
 async fn connection(caller: TcpStream, target: u16, mut weather: watch::Receiver<FaultState>) {
-    // A sender that is gone is a hop that is gone; the connection ends with it.
+    // If the proxy is dropped, `changed` fails and the connection ends.
     while weather.borrow_and_update().mode == ProxyMode::Freeze {
         if weather.changed().await.is_err() {
             return;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{FaultState, ProxyMode};
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Chunks on their way in one direction; a delayed link holds this much and then pushes back.
+/// The number of chunks buffered per direction. Beyond it, a delayed link applies backpressure.
 const CHUNKS_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ enum Direction {
     Back,
 }
 
-/// The connection cannot go on: a socket failed, or the hop was cut.
+/// A socket failed, or the link was cut.
 struct ConnectionLost;
 
 /// A chunk and when it is due.
@@ -38,16 +38,16 @@ impl Direction {
     }
 }
 
-/// Closes with a reset instead of a farewell.
+/// Makes the socket close with a TCP reset instead of a FIN.
 pub(super) fn reset(stream: &TcpStream) {
-    // A socket that is gone already needs no reset.
+    // This fails only if the socket is already closed.
     stream.set_zero_linger().ok();
 }
 
-/// Carries bytes both ways until both are done, one breaks, or the hop is cut.
+/// Forwards bytes in both directions until both end, one fails, or the link is cut.
 pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: watch::Receiver<FaultState>) {
     for stream in [&caller, &callee] {
-        // Only speed is lost without it.
+        // A failure here only affects latency.
         stream.set_nodelay(true).ok();
     }
     let ended = {
@@ -70,7 +70,7 @@ pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: 
     }
 }
 
-/// Until a connection that is open now is stranded; never when its hop is gone before.
+/// Completes at the next call to `strand`. It never completes if the proxy is dropped first.
 async fn stranding(mut weather: watch::Receiver<FaultState>) {
     let born = weather.borrow().stranded;
     if weather.wait_for(|now| now.stranded > born).await.is_err() {
@@ -78,11 +78,11 @@ async fn stranding(mut weather: watch::Receiver<FaultState>) {
     }
 }
 
-/// Takes what either end still says, and gives it to nobody, until one of them gives up.
+/// Discards data from both ends until one of them closes.
 async fn swallow(caller: &mut TcpStream, callee: &mut TcpStream) {
     let (mut one, mut other) = (tokio::io::sink(), tokio::io::sink());
     tokio::select! {
-        // However it ends, it is over.
+        // An error ends the connection just like EOF.
         _ = tokio::io::copy(caller, &mut one) => {}
         _ = tokio::io::copy(callee, &mut other) => {}
     }
@@ -114,7 +114,7 @@ async fn read(
             return Err(ConnectionLost);
         }
         let count = tokio::select! {
-            // A link that was frozen before one end died must not pass on its death.
+            // Check for a mode change first, so that a frozen link does not forward a later close.
             biased;
             changed = weather.changed() => {
                 changed.map_err(|_| ConnectionLost)?;
@@ -152,7 +152,7 @@ async fn write(
             free_at = free_at.max(chunk.due) + takes;
             chunk.due = free_at;
         }
-        // Timers go by whole milliseconds: one that is due already would keep each chunk for up to another.
+        // Skip the timer if the chunk is due: with its 1 ms resolution, it would delay every chunk.
         if chunk.due > Instant::now() {
             tokio::time::sleep_until(chunk.due).await;
         }

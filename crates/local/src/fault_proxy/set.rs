@@ -17,12 +17,12 @@ impl FaultProxies {
         self.hops.insert(hop.name().to_owned(), hop);
     }
 
-    /// Takes every hop away that leads to or from a party that is gone for good.
+    /// Removes all proxies to or from a party that has left the fleet.
     pub(crate) fn drop_around(&mut self, party: &str) {
         self.hops.retain(|_, hop| !leads_around(hop, party));
     }
 
-    /// The hop of a link.
+    /// The proxy of a link.
     pub fn get(&self, name: &str) -> Result<&FaultProxy> {
         self.hops.get(name).with_context(|| format!("no proxy is named {name:?}"))
     }
@@ -32,7 +32,7 @@ impl FaultProxies {
         self.hops.keys().map(String::as_str)
     }
 
-    /// Changes every hop that leads to or from this party: `n2`, `client`, `agent vn-1`, `pg vn-1`.
+    /// Sets the mode of every link to or from this party, such as `n2`, `client`, `agent vn-1` or `pg vn-1`.
     pub fn set_around(&self, party: &str, mode: ProxyMode) {
         let around = self.hops.values().filter(|hop| leads_around(hop, party));
         around.for_each(|hop| hop.set(mode));
@@ -52,19 +52,19 @@ impl FaultProxies {
         }
     }
 
-    /// Nothing that `from` says reaches `to`: its calls are lost there, and so are its answers.
+    /// Drops everything that `from` sends to `to`, both its requests and its responses.
     pub fn silence(&self, from: u64, to: u64) {
         self.set_link(from, to, ProxyMode::DropForth);
         self.set_link(to, from, ProxyMode::DropBack);
     }
 
-    /// All connections of this party are dead from here on, and nobody is told.
+    /// Makes all open connections of this party silently drop their data.
     pub fn strand_around(&self, party: &str) {
         let around = self.hops.values().filter(|hop| leads_around(hop, party));
         around.for_each(FaultProxy::strand);
     }
 
-    /// Lets everything pass again.
+    /// Sets every link back to `Pass`.
     pub fn heal(&self) {
         self.hops.values().for_each(|hop| hop.set(ProxyMode::Pass));
     }

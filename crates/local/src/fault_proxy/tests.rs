@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// A server that says back what it hears, and a hop in front of it.
+/// Starts an echo server, and returns a proxy in front of it.
 async fn echo() -> FaultProxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = listener.local_addr().unwrap().port();
@@ -35,7 +35,7 @@ async fn is_silent(stream: &mut TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn a_cut_resets_what_is_open_and_what_comes() {
+async fn cut_resets_open_and_new_connections() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut stream).await.unwrap();
@@ -49,7 +49,7 @@ async fn a_cut_resets_what_is_open_and_what_comes() {
 }
 
 #[tokio::test]
-async fn a_frozen_link_keeps_its_bytes_and_gives_them_later() {
+async fn frozen_link_delivers_its_bytes_later() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut stream).await.unwrap();
@@ -65,7 +65,7 @@ async fn a_frozen_link_keeps_its_bytes_and_gives_them_later() {
 }
 
 #[tokio::test]
-async fn a_delayed_link_is_late_and_whole() {
+async fn delayed_link_delivers_all_bytes_late() {
     let hop = echo().await;
     hop.set(ProxyMode::Delay(Duration::from_millis(60)));
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
@@ -75,18 +75,18 @@ async fn a_delayed_link_is_late_and_whole() {
 }
 
 #[tokio::test]
-async fn one_direction_may_be_lost_and_is_never_mended_in_the_middle() {
+async fn connection_that_lost_bytes_is_reset_when_the_drop_ends() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut stream).await.unwrap();
     hop.set(ProxyMode::DropBack);
     assert!(is_silent(&mut stream).await);
     hop.set(ProxyMode::Pass);
-    assert!(call(&mut stream).await.is_err(), "a stream with a hole must not go on");
+    assert!(call(&mut stream).await.is_err(), "a stream with missing bytes must not continue");
 }
 
 #[tokio::test]
-async fn half_a_farewell_passes() {
+async fn half_close_is_forwarded() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     stream.write_all(b"bye").await.unwrap();
@@ -97,7 +97,7 @@ async fn half_a_farewell_passes() {
 }
 
 #[tokio::test]
-async fn a_stranded_connection_is_dead_without_a_word_and_a_new_one_is_not() {
+async fn stranded_connection_stays_silent_and_a_new_one_works() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut stream).await.unwrap();
@@ -105,11 +105,11 @@ async fn a_stranded_connection_is_dead_without_a_word_and_a_new_one_is_not() {
     assert!(is_silent(&mut stream).await);
     let mut new = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut new).await.unwrap();
-    assert!(is_silent(&mut stream).await, "it came back");
+    assert!(is_silent(&mut stream).await, "the stranded connection recovered");
 }
 
 #[tokio::test]
-async fn a_slow_link_adds_the_time_that_its_bytes_take_to_its_delay() {
+async fn slow_link_adds_transfer_time_to_its_delay() {
     let hop = echo().await;
     hop.set(ProxyMode::Slow { bytes_per_second: 500_000, delay: Duration::from_millis(20) });
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
@@ -120,7 +120,7 @@ async fn a_slow_link_adds_the_time_that_its_bytes_take_to_its_delay() {
 }
 
 #[tokio::test]
-async fn a_stuttering_link_is_late_and_whole() {
+async fn stuttering_link_delivers_all_bytes_late() {
     let hop = echo().await;
     let pause = Duration::from_millis(30);
     hop.set(ProxyMode::Stutter { percent: 100, pause });
@@ -131,7 +131,7 @@ async fn a_stuttering_link_is_late_and_whole() {
 }
 
 #[tokio::test]
-async fn what_one_node_says_is_lost_whoever_called() {
+async fn silence_drops_a_nodes_requests_and_responses() {
     let mut hops = FaultProxies::default();
     for name in ["n1->n2", "n2->n1", "client->n2"] {
         hops.add(FaultProxy::open(name, 0, 1).await.unwrap());
@@ -147,7 +147,7 @@ async fn what_one_node_says_is_lost_whoever_called() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_follows_its_target_refuses_connections_while_that_is_down_unless_it_is_frozen() {
+async fn following_proxy_refuses_connections_while_its_target_is_down_unless_frozen() {
     let ports = crate::free_ports(2).unwrap();
     let hop = FaultProxy::open_while_target_listens("client->pg", ports[0], ports[1]).unwrap();
     let expect = async |is_accepted: bool| {
@@ -167,7 +167,7 @@ async fn a_proxy_that_follows_its_target_refuses_connections_while_that_is_down_
     target.accept().await.unwrap();
     drop(target);
     expect(false).await;
-    assert!(TcpListener::bind(hop.address()).await.is_err(), "it keeps its port");
+    assert!(TcpListener::bind(hop.address()).await.is_err(), "the proxy must keep its port");
     hop.set(ProxyMode::Freeze);
     expect(true).await;
 }

@@ -14,12 +14,12 @@ use crate::provider::ExternalAddress;
 use crate::system::os;
 use crate::system::pid_file::PidFile;
 
-/// What all agents of a fleet are made of, kept for those that are added later.
+/// The settings shared by a fleet's agents, kept for agents that are added later.
 pub(super) struct AgentTemplate {
     pub(super) program: PathBuf,
     pub(super) schemas: Vec<(String, PathBuf)>,
     pub(super) settings: Table,
-    /// For one agent, or for all.
+    /// Environment variables: the agent's name (`None` for all agents), the key and the value.
     pub(super) env: Vec<(Option<String>, String, String)>,
 }
 
@@ -38,7 +38,7 @@ impl AgentTemplate {
     ) -> Result<Arc<Agent>> {
         let mut config = self.config(ports, dir);
         config.external = Some(address.clone());
-        // It refuses the keys that concern a server of its own.
+        // An external group's agent rejects the keys that configure a local server.
         config.run_as = None;
         if let Some(toml::Value::Table(health)) = config.settings.get_mut("health") {
             health.remove("min_free_disk_mb");

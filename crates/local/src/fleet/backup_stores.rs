@@ -1,4 +1,4 @@
-//! Gives a fleet's regions their backup stores, as folders in the fleet's own.
+//! Gives each region of a fleet a backup store, as a folder inside the fleet's folder.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

@@ -19,10 +19,10 @@ use crate::{Binaries, schemas};
 /// The most members that the registry allows in a group.
 const MEMBERS_MAX: usize = 5;
 
-/// Hears of each stage that was reached, and how long it took.
+/// Called with the name of each startup stage and the time until it was reached.
 pub(super) type StageCallback = Box<dyn Fn(&str, Duration) + Send + Sync>;
 
-/// Who is started again when it dies.
+/// Which processes are restarted when they die.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RestartPolicy {
     #[default]
@@ -80,19 +80,19 @@ impl Builder {
         self
     }
 
-    /// Registry nodes.
+    /// The number of registry nodes.
     pub fn nodes(mut self, nodes: u64) -> Builder {
         self.nodes = nodes;
         self
     }
 
-    /// How many more may be added while it runs.
+    /// How many more nodes may be added while the fleet runs.
     pub fn spares(mut self, spares: u64) -> Builder {
         self.spares = spares;
         self
     }
 
-    /// Regions; each gets an agent with a PostgreSQL, named `<region>-1`. None: a registry alone.
+    /// The regions. Each gets an agent with PostgreSQL, named `<region>-1`. Without regions, only the registry runs.
     pub fn regions<S: Into<String>>(mut self, regions: impl IntoIterator<Item = S>) -> Builder {
         self.regions = regions.into_iter().map(Into::into).collect();
         self
@@ -104,8 +104,8 @@ impl Builder {
         self
     }
 
-    /// Members of each region's group: `<region>-1`, which names the group, and standbys from `<region>-2` on. A fleet
-    /// that was there before gains the missing members, and loses none.
+    /// The number of members in each region's group: `<region>-1`, which names the group, and standbys from
+    /// `<region>-2` on. An existing fleet gains the missing members, and loses none.
     pub fn members(mut self, members: usize) -> Builder {
         self.members = members;
         self
@@ -117,13 +117,13 @@ impl Builder {
         self
     }
 
-    /// Gives every agent the built-in example schemas, as folders in the fleet's own.
+    /// Gives every agent the built-in example schemas, as folders inside the fleet's folder.
     pub fn builtin_examples(mut self) -> Builder {
         self.builtin_examples = true;
         self
     }
 
-    /// Keeps the fleet there: nothing is removed at the end, and it comes back from it.
+    /// Keeps the fleet in this folder, which is not removed at the end. An existing fleet there is restarted.
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Builder {
         self.dir = Some(dir.into());
         self
@@ -159,19 +159,19 @@ impl Builder {
         self
     }
 
-    /// The same for one agent.
+    /// A variable that one agent is started with.
     pub fn agent_env_of(mut self, agent: &str, key: &str, value: &str) -> Builder {
         self.agent_env.push((Some(agent.to_owned()), key.to_owned(), value.to_owned()));
         self
     }
 
-    /// The programs to run, instead of those found beside this one.
+    /// The programs to run, instead of those in this executable's folder.
     pub fn binaries(mut self, binaries: Binaries) -> Builder {
         self.binaries = Some(binaries);
         self
     }
 
-    /// Without hops: no link can be hurt, and nothing of this process stands in the way of what is measured.
+    /// Runs without proxies. No network fault can be injected, and no proxy affects a measurement.
     pub fn direct(mut self) -> Builder {
         self.direct = true;
         self
@@ -182,13 +182,13 @@ impl Builder {
         self
     }
 
-    /// Hears of each stage that was reached.
+    /// Sets a callback for each startup stage that is reached.
     pub fn on_stage(mut self, on_stage: impl Fn(&str, Duration) + Send + Sync + 'static) -> Builder {
         self.on_stage = Box::new(on_stage);
         self
     }
 
-    /// Starts it, or starts it again, and returns when every node votes and every agent serves.
+    /// Starts or restarts the fleet, and returns when every node is a voter and every agent is ready.
     pub async fn start(mut self) -> Result<Fleet> {
         ensure!(
             (1..=MEMBERS_MAX).contains(&self.members),
@@ -196,7 +196,7 @@ impl Builder {
             self.members
         );
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
-        // Another agent may be of a release that does not know the key.
+        // Only for this build's agent: one from another release may reject the key.
         if Binaries::find()
             .is_ok_and(|own| own.agent.canonicalize().ok() == binaries.agent.canonicalize().ok())
         {
@@ -263,7 +263,7 @@ impl Builder {
             agent_template,
             restart: self.restart,
         };
-        // Dropped on failure, with everything that runs by then.
+        // On failure the fleet is dropped, which stops everything that has started.
         match is_new {
             true => fleet.begin(&self).await?,
             false => fleet.come_back(&self).await?,
@@ -281,7 +281,7 @@ impl Builder {
         let Some(dir) = &self.dir else {
             let dir = tempfile::Builder::new().prefix("reeve-").tempdir()?;
             let keep = dir.keep();
-            // The instance's unprivileged owner must pass through; keys inside have modes of their own.
+            // PostgreSQL's unprivileged user must be able to traverse the folder. Key files have their own modes.
             let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
             std::fs::set_permissions(&keep, mode)?;
             return Ok(keep);

@@ -30,7 +30,7 @@ impl Fleet {
         self.add_external_agent_with(name, region, group, address, &Table::new()).await
     }
 
-    /// The same, with further settings as in its configuration file.
+    /// Like `add_external_agent`, with additional configuration settings.
     pub async fn add_external_agent_with(
         &mut self,
         name: &str,

@@ -89,7 +89,7 @@ impl Fleet {
         .await
     }
 
-    /// Adds members to each group until it has at least so many, and waits for them.
+    /// Adds members to each group until it has at least `members`, and waits for them.
     pub(super) async fn grow_groups(&mut self, members: usize) -> Result<()> {
         let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let mut groups = groups.into_inner().groups;

@@ -15,18 +15,18 @@ use crate::port_plan::NodePorts;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Fleet {
-    /// Whether a further node was planned for.
+    /// Whether a spare node is left to add.
     pub fn can_grow(&self) -> bool {
         !self.plan.spares.is_empty()
     }
 
-    /// The addresses of the nodes that there may be: those that are to come cannot be reached yet.
+    /// The addresses of the spare nodes, which are not reachable yet.
     pub fn future_addresses(&self) -> Vec<String> {
         self.plan.spares.iter().map(NodePorts::address).collect()
     }
 
-    /// Adds the next of the nodes that were planned as spares: by a token, as a person would. It may not vote yet.
-    /// Agents go on with the nodes that they were given.
+    /// Adds the next spare node with a join token, as an operator would. It may not be a voter yet on return. The
+    /// agents' node lists are not updated.
     pub async fn add_node(&mut self) -> Result<Arc<Node>> {
         ensure!(
             self.supervisor.is_none(),
@@ -44,13 +44,13 @@ impl Fleet {
         Ok(node)
     }
 
-    /// Takes a node out of the cluster for ever, the leader too; returns when the others have let it go and it is gone.
+    /// Permanently removes a node, which may be the leader. Returns once it has left the cluster and has stopped.
     pub async fn remove_node(&mut self, id: u64) -> Result<()> {
         self.ask_to_remove(id).await?;
         self.forget_node(id).await
     }
 
-    /// Only asks for it: the group may still be about to change.
+    /// Requests a node's removal, without waiting for the membership change.
     pub async fn ask_to_remove(&self, id: u64) -> Result<()> {
         let order = RemoveNodeRequest {
             request_id: reeve_client::request_id(),
@@ -59,7 +59,7 @@ impl Fleet {
             force: false,
             ..Default::default()
         };
-        // The leader alone knows whether the others can do without it, and it may change meanwhile.
+        // Only the leader can decide whether the removal is safe. Retry, because the leader may change.
         until(&format!("node {id} to be removed"), TIMEOUT, async || {
             let leader = self.leader().await?;
             leader.api().cluster().remove_node(order.clone()).await?;
@@ -68,7 +68,7 @@ impl Fleet {
         .await
     }
 
-    /// Waits until the others have let a node go, ends its process, and takes its links away.
+    /// Waits until a node has left the cluster, stops its process, and removes its proxies.
     pub async fn forget_node(&mut self, id: u64) -> Result<()> {
         let node = self.nodes.iter().find(|node| node.id() == id);
         let node = node.cloned().with_context(|| format!("there is no node {id}"))?;
@@ -81,7 +81,7 @@ impl Fleet {
         self.plan.save(&self.dir)
     }
 
-    /// Until one of the others leads and counts it among the group no more.
+    /// Waits until another node is the leader and no longer lists this one as a member.
     async fn wait_gone(&self, id: u64) -> Result<()> {
         until(&format!("the end of node {id}'s membership"), TIMEOUT, async || {
             let leader = self.leader_now().await?.filter(|leader| *leader != id);
@@ -95,7 +95,7 @@ impl Fleet {
         .await
     }
 
-    /// Calls go to whoever is there now.
+    /// Points the admin client at the current set of nodes.
     fn change_api(&mut self) -> Result<()> {
         self.api = Api::connect(&self.addresses(), &self.admin)?;
         Ok(())

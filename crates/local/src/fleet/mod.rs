@@ -36,7 +36,7 @@ use crate::postgres::Postgres;
 use crate::system::pid_file::PidFile;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest that a registry honours: on a slow machine a leader may have to be found first.
+/// The longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Registry nodes, agents and PostgreSQL instances that live as long as this value.
@@ -56,7 +56,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Begins a fleet of three nodes and one region in a temporary folder.
+    /// A builder whose default is three nodes and one region in a temporary folder.
     pub fn builder() -> Builder {
         Builder::new()
     }
@@ -66,7 +66,7 @@ impl Fleet {
         dir.join(crate::port_plan::FILE).exists()
     }
 
-    /// Where everything lives: configuration, identities, data, logs.
+    /// The folder with all configuration, identities, data and logs.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -79,7 +79,7 @@ impl Fleet {
         &self.ledger
     }
 
-    /// All links.
+    /// The fault proxies of all links.
     pub fn hops(&self) -> &FaultProxies {
         &self.hops
     }
@@ -103,24 +103,24 @@ impl Fleet {
         found.map(Arc::as_ref).with_context(|| format!("there is no agent {name}"))
     }
 
-    /// The PostgreSQL beside an agent.
+    /// An agent's PostgreSQL instance.
     pub fn postgres(&self, name: &str) -> Result<&Postgres> {
         Ok(self.agent(name)?.postgres())
     }
 
-    /// The folder that the agents have for a channel.
+    /// The folder from which the agents read a schema channel.
     pub fn schema_dir(&self, channel: &str) -> Result<&Path> {
         let mut folders = self.agent_template.schemas.iter();
         let found = folders.find(|(name, _)| name == channel);
         Ok(&found.with_context(|| format!("no folder for channel {channel}"))?.1)
     }
 
-    /// The API of every node, through hops.
+    /// Every node's API address, through its proxy.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address().to_owned()).collect()
     }
 
-    /// An admin's calls to whichever node serves.
+    /// An admin client that fails over between the nodes.
     pub fn api(&self) -> &Api {
         &self.api
     }
@@ -134,7 +134,7 @@ impl Fleet {
         IdentityFiles::admin(&self.dir)
     }
 
-    /// The node that leads, once a majority of those that run agrees on one that runs.
+    /// Waits until a majority of the running nodes agrees on a running leader, and returns it.
     pub async fn leader(&self) -> Result<&Node> {
         match until("a leader", LEADER_TIMEOUT, async || self.leader_now().await).await {
             Ok(id) => self.node(id),
@@ -142,7 +142,7 @@ impl Fleet {
         }
     }
 
-    /// How each node sees the group, for whoever waited in vain.
+    /// Each node's view of the cluster, for a timeout's error message.
     async fn status_summary(&self) -> String {
         let lines = self.nodes.iter().map(async |node| match node.is_running() {
             false => format!("node {} is not running", node.id()),
@@ -215,19 +215,19 @@ impl Fleet {
         Ok(enrolled.identity.credentials)
     }
 
-    /// What a service uses: resolves, watches, opens pools; only for the tenants in its scope, if any is named.
+    /// A client for a new service identity. A non-empty scope limits it to those tenants.
     pub async fn service_client(&self, name: &str, scope: &[&str]) -> Result<reeve_client::Fleet> {
         let credentials = self.enroll(Role::Service, name, scope).await?;
         Ok(reeve_client::Fleet::builder().nodes(self.addresses()).credentials(credentials).build()?)
     }
 
-    /// Lets everybody leave in order; a fleet with a folder of its own can come back from there.
+    /// Stops all processes gracefully. A fleet with a persistent folder can be restarted from it.
     pub async fn shutdown(mut self) -> Result<()> {
         self.retire();
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        // At once: without its agent, a primary with standbys has less than a lease to shut down cleanly.
+        // Do this at once: without its agent, a primary with standbys has less than a lease to shut down cleanly.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {
@@ -239,7 +239,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Searches the log and the folder of every program, and of every PostgreSQL, for secrets in clear.
+    /// Searches the logs and folders of all programs and PostgreSQL instances for plaintext secrets.
     pub fn leaks(&self) -> leak_scan::ScanResult {
         let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
         let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
@@ -248,7 +248,7 @@ impl Fleet {
         leak_scan::search(node_ports.flatten().map(Path::to_owned), root_key.split_whitespace().next())
     }
 
-    /// Has the supervisor, if there is one, watch the processes that the fleet has now.
+    /// Restarts the supervisor, if there is one, with the fleet's current processes.
     fn supervise_again(&mut self) {
         if let Some(supervisor) = self.supervisor.take() {
             supervisor.abort();
@@ -256,7 +256,7 @@ impl Fleet {
         }
     }
 
-    /// From here on nobody is started again.
+    /// Stops restarting processes that die.
     fn retire(&mut self) {
         if let Some(supervisor) = self.supervisor.take() {
             supervisor.abort();
@@ -275,7 +275,7 @@ impl Drop for Fleet {
             tracing::warn!(%error, "a process could not be stopped");
         }
         leak_scan::report(|| self.leaks());
-        // A test that failed leaves its logs to whoever looks into it; REEVE_KEEP asks for them anyhow.
+        // Keep the logs of a failed test. REEVE_KEEP keeps them in any case.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {
             eprintln!("the fleet's files are kept in {}", self.dir.display());
@@ -284,13 +284,13 @@ impl Drop for Fleet {
     }
 }
 
-/// A node's own opinion: its term and who leads in it.
+/// The term and the leader according to one node.
 async fn view(node: &Node) -> Option<(u64, u64)> {
     let cluster = cluster(node).await?;
     (cluster.leader_id != 0).then_some((cluster.term, cluster.leader_id))
 }
 
-/// The group as a node sees it by itself.
+/// The cluster according to one node's local state.
 async fn cluster(node: &Node) -> Option<GetClusterResponse> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let level = ReadLevel { level: Some(Level::Stale(Default::default())) };

@@ -12,13 +12,13 @@ use crate::node::{Node, NodeSpec};
 use crate::port_plan::{NodePorts, PortPlan, local};
 use crate::system::pid_file::PidFile;
 
-/// What all nodes of a fleet are made of, kept for those that are added later.
+/// The settings shared by a fleet's nodes, kept for nodes that are added later.
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
     /// False for a program that may be of a release without the `[web]` settings.
     pub(super) serves_web: bool,
-    /// Variables: for one node, or for all.
+    /// Environment variables: the node's id (`None` for all nodes), the key and the value.
     pub(super) env: Vec<(Option<u64>, String, String)>,
 }
 
@@ -56,7 +56,7 @@ impl NodeTemplate {
         Ok(Arc::new(Node::new(parts)?))
     }
 
-    /// The file of a node that joins the others.
+    /// Writes the configuration file of a node that joins the cluster.
     pub(super) fn write_config(&self, plan: &PortPlan, node: &NodePorts, dir: &Path) -> Result<()> {
         let own = dir.join(format!("n{}", node.id));
         let others = plan.nodes.iter().filter(|other| other.id != node.id);
@@ -75,7 +75,8 @@ impl NodeTemplate {
         config.write(&config_path(dir, node)).map(drop)
     }
 
-    /// The web listener is set here, so that a fleet from an earlier release gets it too. Later variables win.
+    /// A node's environment; later variables override earlier ones. The web listener is configured here, and not in the
+    /// file, so that a fleet created by an earlier release gets it too.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
         let web = [
             ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),

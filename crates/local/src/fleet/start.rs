@@ -20,11 +20,11 @@ use crate::poll::until;
 use crate::port_plan::PortPlan;
 
 pub(super) const ADMIN: &str = "admin";
-/// Far beyond what any stage needs on a loaded machine; a program that dies is noticed at once.
+/// Far longer than any stage needs on a loaded machine. A program that dies is detected without waiting for it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Builder {
-    /// Makes the cluster, and what the other nodes must be given by hand.
+    /// Runs `cluster init` for the first node, and writes the other nodes' configuration files.
     pub(super) fn found(&self, recipe: &NodeTemplate, plan: &PortPlan, dir: &Path) -> Result<()> {
         let first = plan.nodes.first().context("a fleet without nodes")?;
         let region = |name: &String| Region { name: name.clone(), display_name: name.to_uppercase() };
@@ -46,7 +46,7 @@ impl Builder {
 }
 
 impl Fleet {
-    /// Brings a new fleet up.
+    /// Starts a new fleet.
     pub(super) async fn begin(&self, builder: &Builder) -> Result<()> {
         let begun = Instant::now();
         let first = self.node(1)?;
@@ -60,7 +60,7 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Brings a fleet up that was there before.
+    /// Restarts an existing fleet.
     pub(super) async fn come_back(&mut self, builder: &Builder) -> Result<()> {
         let begun = Instant::now();
         for node in &self.nodes {
@@ -82,7 +82,7 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Lets webhooks and sinks use this machine. The programs of release 0.1 have neither.
+    /// Allows webhooks and sinks to use the loopback address. Release 0.1 has neither, and rejects the call.
     async fn allow_loopback(&self) -> Result<()> {
         let request = ChangeAllowedHostsRequest {
             request_id: "allow-loopback".to_owned(),
@@ -103,7 +103,7 @@ impl Fleet {
         self.agents.iter().any(|agent| agent.group() != agent.name())
     }
 
-    /// One after the other, so that their numbers are those of the plan.
+    /// Joins the nodes one at a time, so that their ids match the port plan.
     async fn admit_nodes(&self) -> Result<()> {
         for node in self.nodes.iter().skip(1) {
             let token = self.token(Role::Node, "", "", &[]).await?;
@@ -128,7 +128,7 @@ impl Fleet {
         self.ensure_alive()
     }
 
-    /// Waits until every node votes and every agent serves: the fleet as it was after its start.
+    /// Waits until every node is a voter and every agent is ready.
     pub async fn wait_whole(&self) -> Result<()> {
         tokio::try_join!(self.wait_nodes(), self.wait_agents()).map(drop)
     }
@@ -153,7 +153,7 @@ impl Fleet {
         try_join_all(self.nodes.iter().map(|node| self.wait_votes(node))).await.map(drop)
     }
 
-    /// Until this node itself knows a leader and counts everybody among the voters.
+    /// Waits until this node knows a leader and sees all nodes as voters.
     async fn wait_votes(&self, node: &Node) -> Result<()> {
         until(&format!("node {} among the voters", node.id()), TIMEOUT, async || {
             if let Err(dead) = self.ensure_alive() {
@@ -170,7 +170,7 @@ impl Fleet {
         .await?
     }
 
-    /// Until the leader has heard of every agent that its PostgreSQL answers.
+    /// Waits until every agent has reported to the leader that its PostgreSQL is ready.
     async fn wait_agents(&self) -> Result<()> {
         until("every agent to be ready", TIMEOUT, async || {
             if let Err(dead) = self.ensure_alive() {

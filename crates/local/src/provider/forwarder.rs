@@ -24,7 +24,7 @@ use super::{HOST, certificate, kept_port};
 /// The length 8, and the codes 80877103 and 80877104.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
-/// After a failed `accept`, such as for lack of file descriptors.
+/// The delay after a failed `accept`, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on 127.0.0.1. Dropping it closes the listener and all connections.

@@ -22,7 +22,8 @@ use crate::system::{os, ports};
 pub const ACCOUNT: &str = "admin";
 /// The provider's own superuser, which logs in only over the socket.
 pub const SUPERUSER: &str = "provider";
-/// A login that is not Reeve's, and its database. That has a table `invoice`, and PUBLIC may connect to it.
+/// The name of a login that is not Reeve's, and of its database. The database has a table `invoice`, and PUBLIC may
+/// connect to it.
 pub const FOREIGN: &str = "billing";
 pub const FOREIGN_PASSWORD: &str = "billing-password";
 
@@ -61,7 +62,7 @@ pub struct ExternalAddress {
     pub reader: Option<(String, u16)>,
 }
 
-/// How a provider's server differs from the strictest one.
+/// The server's settings. The default is the most restrictive provider.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The account has REPLICATION.
@@ -265,7 +266,7 @@ fn make_dir(kept: Option<&Path>) -> Result<PathBuf> {
         None => tempfile::Builder::new().prefix("reeve-provider-").tempdir()?.keep(),
     };
     fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    // PostgreSQL's user must pass through. Keys and passwords have modes of their own.
+    // PostgreSQL's user must be able to traverse the folder. Key and password files have their own modes.
     fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
     let dir = dir.canonicalize()?;
     if os::is_root() {
@@ -274,7 +275,7 @@ fn make_dir(kept: Option<&Path>) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// The port in this file if it is still free, or else a new one, which the file then keeps.
+/// Returns the port saved in this file if it is still free. Otherwise it allocates and saves a new one.
 fn kept_port(file: &Path) -> Result<u16> {
     let kept = fs::read_to_string(file).ok();
     let kept = kept.and_then(|text| text.trim().parse::<u16>().ok());

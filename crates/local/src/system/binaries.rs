@@ -30,7 +30,7 @@ pub fn registry() -> Result<PathBuf> {
     program("reeve-registry")
 }
 
-/// Looks for a program in `REEVE_BIN_DIR`, then beside this executable and in the folder above.
+/// Looks for a program in `REEVE_BIN_DIR`, then in this executable's folder and in the folder above.
 ///
 /// Called from a test binary without `REEVE_BIN_DIR`, it first has cargo bring the programs up to date.
 pub fn program(name: &str) -> Result<PathBuf> {
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_named_with_where_it_was_looked_for() {
+    fn missing_program_error_lists_the_searched_folders() {
         let message = find("reeve-nothing", &["/nowhere".into()]).unwrap_err().to_string();
         assert!(message.contains("reeve-nothing") && message.contains("/nowhere"), "{message}");
     }

@@ -21,7 +21,7 @@ pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
     pids.filter(|pid| belongs_to(*pid, dir) == Some(true)).filter_map(ProcessIdentity::of).collect()
 }
 
-/// Stops them all with SIGSTOP, also those that are forked meanwhile.
+/// Stops all of a host's processes with SIGSTOP, including those that are forked meanwhile.
 pub(crate) fn freeze(dir: &Path) -> Vec<ProcessIdentity> {
     let mut frozen = Vec::new();
     loop {
@@ -39,7 +39,7 @@ pub(crate) fn thaw(dir: &Path) {
     processes(dir).iter().for_each(|process| process.signal(Signal::CONT));
 }
 
-/// Kills them all, so that none can react to the death of another. False if one survived.
+/// Kills all of a host's processes, so that none can react to the death of another. False if one survived.
 pub(crate) fn kill(dir: &Path) -> bool {
     let frozen = freeze(dir);
     frozen.iter().for_each(|process| process.signal(Signal::KILL));

@@ -17,7 +17,7 @@ pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Every folder above must let others pass, or the unprivileged user could not reach its data.
+/// Checks that other users can traverse every parent folder, so that PostgreSQL's user can reach its data.
 pub(crate) fn ensure_reachable(dir: &Path) -> Result<()> {
     for above in dir.ancestors() {
         let mode = fs::metadata(above)
@@ -33,7 +33,7 @@ pub(crate) fn ensure_reachable(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A process as it was seen: a number alone may belong to another by now.
+/// A process id with its start time, because the id alone may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessIdentity {
     pub(crate) pid: i32,
@@ -41,10 +41,10 @@ pub(crate) struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    /// Looks at a process; none when there is no such process, or only its body awaiting burial.
+    /// Identifies a process; `None` if it does not exist or is a zombie.
     pub(crate) fn of(pid: i32) -> Option<ProcessIdentity> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name may hold anything, so fields are counted behind its last bracket.
+        // The command name may contain any character, so count the fields after its closing parenthesis.
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
         let state = fields.next()?;
         let started = fields.nth(18)?.parse().ok()?;
@@ -63,12 +63,12 @@ impl ProcessIdentity {
     /// Sends a signal, unless the process is gone.
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(pid) = Pid::from_raw(self.pid).filter(|_| self.is_alive()) {
-            // It may have ended since the look; that is what a signal to a dead process means.
+            // The process may have exited since the check, which is fine.
             kill_process(pid, signal).ok();
         }
     }
 
-    /// Waits, blocking, until it is gone; false when it is still there after the patience.
+    /// Blocks until the process is gone. Returns false on timeout.
     pub(crate) fn wait_gone(&self, timeout: std::time::Duration) -> bool {
         let until = std::time::Instant::now() + timeout;
         while self.is_alive() {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_by_number_and_birth() {
+    fn process_is_identified_by_pid_and_start_time() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let seen = ProcessIdentity::of(i32::try_from(child.id()).unwrap()).unwrap();
         assert!(seen.is_alive());

@@ -20,11 +20,11 @@ use crate::postgres;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The page of one owner.
+/// The contents of one owner's file.
 #[derive(Debug, Serialize, Deserialize)]
 struct PidRecord {
     owner: ProcessIdentity,
-    /// Removed with everything in it when it was meant for one run only.
+    /// The fleet's folder, which is removed at the end if it is temporary.
     dir: PathBuf,
     is_temporary: bool,
     processes: BTreeMap<String, ProcessIdentity>,
@@ -32,14 +32,14 @@ struct PidRecord {
     postgres: Vec<PathBuf>,
 }
 
-/// This fleet's page.
+/// This fleet's file.
 pub(crate) struct PidFile {
     path: PathBuf,
     page: Mutex<PidRecord>,
 }
 
 impl PidFile {
-    /// Ends what dead owners left, and opens a page for a fleet in `dir`.
+    /// Stops the processes that dead owners left, and creates the file for a fleet in `dir`.
     pub(crate) fn open(dir: &Path, is_temporary: bool) -> Result<PidFile> {
         let folder = folder()?;
         reap(&folder)?;
@@ -57,24 +57,24 @@ impl PidFile {
         Ok(ledger)
     }
 
-    /// Writes down that a process runs.
+    /// Records a running process.
     pub(crate) fn running(&self, name: &str, process: ProcessIdentity) -> Result<()> {
         self.write(|page| {
             page.processes.insert(name.to_owned(), process);
         })
     }
 
-    /// Writes down where a PostgreSQL instance lives, before it is first started.
+    /// Records a PostgreSQL data folder. Call it before the instance is first started.
     pub(crate) fn postgres(&self, data_dir: &Path) -> Result<()> {
         self.write(|page| page.postgres.push(data_dir.to_owned()))
     }
 
-    /// Ends everything on the page, blocking, and closes it; the folder may be kept for whoever looks into it.
+    /// Stops all recorded processes, blocking, and removes the file. `is_kept` keeps a temporary folder for debugging.
     pub(crate) fn close(&self, is_kept: bool) {
         let mut page = self.page.lock();
         page.is_temporary &= !is_kept;
         page.end();
-        // A page that cannot be removed names only dead processes; the next reap takes it.
+        // If the removal fails, the file lists only dead processes, and the next cleanup removes it.
         fs::remove_file(&self.path).ok();
     }
 
@@ -82,7 +82,7 @@ impl PidFile {
         let mut page = self.page.lock();
         change(&mut page);
         let text = serde_json::to_string_pretty(&*page)?;
-        // No process survives a power cut, so the list of them need not either.
+        // No process survives a power cut, so the file needs no fsync.
         AtomicWrite::new(&self.path)
             .durability(Durability::None)
             .create_folder()
@@ -99,7 +99,7 @@ impl PidRecord {
         let postmasters: Vec<ProcessIdentity> =
             self.postgres.iter().filter_map(|dir| postgres::postmaster(dir)).collect();
         for postmaster in &postmasters {
-            // An immediate shutdown: its children leave with it, and its shared memory too.
+            // An immediate shutdown, which also ends its children and releases its shared memory.
             postmaster.signal(Signal::QUIT);
         }
         let hosts = || self.postgres.iter().filter_map(|dir| dir.parent());
@@ -113,12 +113,12 @@ impl PidRecord {
             }
         }
         for dir in hosts() {
-            // What is left: guards, clones and orphaned backends.
+            // Kill the remaining processes: guards, running clones and orphaned backends.
             host::kill(dir);
         }
         self.processes.clear();
         if self.is_temporary {
-            // What cannot be removed is in the system's folder for temporary files.
+            // Ignore a failure: anything left is in the system's temporary folder.
             fs::remove_dir_all(&self.dir).ok();
         }
     }
@@ -135,7 +135,7 @@ fn folder() -> Result<PathBuf> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
     made.with_context(|| format!("creating {}", folder.display()))?;
     let found = fs::symlink_metadata(&folder)?;
-    // Its pages say which processes to kill: nobody else may write them.
+    // These files list processes to kill, so no other user may be able to write them.
     ensure!(
         found.is_dir() && found.uid() == uid && found.mode() & 0o077 == 0,
         "{} belongs to another user or is accessible to others; remove it",
@@ -156,7 +156,7 @@ fn reap(folder: &Path) -> Result<()> {
                 page.end();
                 fs::remove_file(&path).ok();
             }
-            // Half a page is being written by its owner, or was when that died: its last whole page counts.
+            // A partial file is a write in progress or an interrupted one. The owner's last complete file is used.
             None => {}
         }
     }
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dead_owners_processes_are_ended_and_a_live_ones_are_not() {
+    fn dead_owners_processes_are_stopped_and_a_live_owners_are_not() {
         let folder = tempfile::tempdir().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let mut children: Vec<_> =

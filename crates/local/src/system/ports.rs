@@ -1,7 +1,7 @@
 //! Allocates free loopback TCP ports from blocks that this process has locked.
 //!
-//! A port that nobody listens at now may be another fleet's whose node is dead for a moment. So a process locks the
-//! blocks that it takes ports from, for as long as it lives.
+//! A port without a listener may belong to another fleet whose node is briefly down. So each process locks the blocks
+//! from which it takes ports, until it exits.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -12,12 +12,11 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 
-/// Below the range from which the kernel draws the ports of outgoing connections: a process that was
-/// killed finds its port still free when it comes back.
+/// Below the kernel's ephemeral port range, so that a killed process finds its port still free when it restarts.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 48;
 
-/// This process's blocks: the locks, and the ports in them that were not given yet.
+/// This process's blocks: their locks, and their ports that have not been allocated yet.
 static OWN: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), left: Vec::new() });
 
 struct ReservedPorts {
@@ -25,7 +24,7 @@ struct ReservedPorts {
     left: Vec<u16>,
 }
 
-/// Finds so many ports that nobody listens at, all different, and given to nobody else.
+/// Allocates `count` distinct ports that have no listener and are not allocated to any other process.
 pub fn free(count: usize) -> Result<Vec<u16>> {
     let mut own = OWN.lock();
     let mut blocks: Vec<u16> = RANGE.step_by(usize::from(BLOCK)).collect();
@@ -50,8 +49,8 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
     }
 }
 
-/// None when another process has it. The lock is an abstract socket address: like a port, it is shared by every process
-/// in the network namespace, whatever its user or `TMPDIR`.
+/// Locks a block; `None` if another process has it. The lock is an abstract socket address: like a port, it is shared
+/// by every process in the network namespace, whatever its user or `TMPDIR`.
 fn lock(first: u16) -> Result<Option<UnixDatagram>> {
     let address = SocketAddr::from_abstract_name(format!("reeve-ports-{first}"))?;
     match UnixDatagram::bind_addr(&address) {
@@ -61,7 +60,7 @@ fn lock(first: u16) -> Result<Option<UnixDatagram>> {
     }
 }
 
-/// Whether somebody could listen there now.
+/// Whether the port can be bound now.
 pub(crate) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
@@ -74,7 +73,7 @@ mod tests {
     fn no_port_is_given_twice_and_a_block_has_one_owner() {
         let (one, two) = (free(60).unwrap(), free(60).unwrap());
         assert!(one.iter().all(|port| !two.contains(port)));
-        // A lock belongs to its socket, so this process is as good as another one.
+        // The lock belongs to a socket, so a second attempt fails even in the same process.
         let block = RANGE.step_by(usize::from(BLOCK)).rfind(|first| *first <= one[0]).unwrap();
         assert!(lock(block).unwrap().is_none());
     }

@@ -15,13 +15,13 @@ use super::os::ProcessIdentity;
 use super::pid_file::PidFile;
 use crate::poll;
 
-/// How long a process may take to leave after SIGTERM; then it is killed.
+/// How long a process may take to exit after SIGTERM before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// From util-linux. It replaces itself with the program, which so keeps the process id.
+/// From util-linux. It replaces itself with the program, so the process id stays the same.
 const SETSID: &str = "setsid";
 const LOG_LINES_SHOWN: usize = 12;
 
-/// A program with its arguments, started again and again under one name.
+/// A named program with its arguments, which can be restarted.
 pub(crate) struct Process {
     name: String,
     program: PathBuf,
@@ -35,7 +35,7 @@ pub(crate) struct Process {
 #[derive(Default)]
 struct State {
     child: Option<Child>,
-    /// Whether it should run: a supervisor starts it again when it does not.
+    /// Whether it should be running. If so, a supervisor restarts it when it dies.
     is_wanted: bool,
     ended: Option<ExitStatus>,
 }
@@ -59,13 +59,13 @@ impl Process {
         }
     }
 
-    /// Variables that it is started with, beside this process's own.
+    /// Sets variables that it is started with, in addition to the inherited ones.
     pub(crate) fn with_env(mut self, env: Vec<(String, String)>) -> Process {
         self.env = Mutex::new(env);
         self
     }
 
-    /// Another value for one of them, from the next start on.
+    /// Sets an environment variable, which takes effect at the next start.
     pub(crate) fn set_env(&self, key: &str, value: &str) {
         let mut env = self.env.lock();
         env.retain(|(known, _)| known != key);
@@ -94,7 +94,7 @@ impl Process {
         Ok(())
     }
 
-    /// Runs the program to its end with other arguments, into the same log.
+    /// Runs the program to completion with other arguments, appending to the same log.
     pub(crate) async fn run_once(&self, args: Vec<OsString>) -> Result<()> {
         let command = self.command(Command::new(&self.program), &args)?;
         let mut command = tokio::process::Command::from(command);
@@ -122,7 +122,7 @@ impl Process {
         state.child.is_some()
     }
 
-    /// An error with the end of its log when it has died unasked.
+    /// Fails with the end of its log if it has exited unexpectedly.
     pub(crate) fn ensure_running(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.poll_exit();
@@ -132,7 +132,7 @@ impl Process {
         Ok(())
     }
 
-    /// Starts it again if it should run and does not.
+    /// Restarts it if it should be running but is not.
     pub(crate) fn revive(&self) -> Result<bool> {
         let mut state = self.state.lock();
         state.poll_exit();
@@ -149,7 +149,7 @@ impl Process {
         self.revive().map(drop)
     }
 
-    /// Nobody wants it any more; what runs goes on until it is ended.
+    /// Disables restarts. A running process is not stopped.
     pub(crate) fn retire(&self) {
         self.state.lock().is_wanted = false;
     }
@@ -164,7 +164,7 @@ impl Process {
         state.ended.and_then(|status| status.code())
     }
 
-    /// SIGKILL, and the certainty that it is gone.
+    /// Kills it with SIGKILL, and waits until it is gone.
     pub(crate) fn kill9(&self) -> Result<()> {
         let mut state = self.state.lock();
         if let Some(mut child) = state.child.take() {
@@ -174,7 +174,7 @@ impl Process {
         Ok(())
     }
 
-    /// SIGTERM, patience, then SIGKILL. It stays away until it is started.
+    /// Stops it with SIGTERM, and with SIGKILL after a timeout. It is not restarted automatically.
     pub(crate) async fn stop(&self) -> Result<()> {
         self.stop_within(STOP_TIMEOUT).await
     }
@@ -195,7 +195,7 @@ impl Process {
         Ok(())
     }
 
-    /// Halts it where it stands, as a machine that hangs.
+    /// Pauses it with SIGSTOP, to simulate a hung machine.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
     }
@@ -218,7 +218,7 @@ impl Process {
         &self.log
     }
 
-    /// The last lines of its log, after the last panic above them: a backtrace or a verbose log would hide that.
+    /// The last lines of its log, preceded by the last earlier panic, which a backtrace or a verbose log would hide.
     pub(crate) fn tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -232,7 +232,7 @@ impl Process {
 }
 
 impl State {
-    /// Buries the child if it has died.
+    /// Reaps the child if it has exited.
     fn poll_exit(&mut self) {
         if let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) {
             self.child = None;
@@ -262,10 +262,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_is_wanted_is_revived_and_one_that_was_stopped_is_not() {
+    async fn killed_process_is_restarted_and_a_stopped_one_is_not() {
         let (_dir, process) = shell("exec sleep 60");
         process.start().unwrap();
-        assert!(process.start().is_err(), "one at a time");
+        assert!(process.start().is_err(), "it must not start twice");
         assert!(!process.revive().unwrap(), "it runs");
         process.kill9().unwrap();
         assert!(!process.is_running());
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_ignores_the_farewell_leaves_anyway() {
+    async fn process_that_ignores_sigterm_is_killed() {
         let (_dir, process) = shell("trap '' TERM; echo deaf; while :; do sleep 0.05; done");
         process.start().unwrap();
         let received =
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_dies_is_told_with_the_end_of_its_log() {
+    async fn unexpected_exit_is_reported_with_the_end_of_the_log() {
         let (_dir, process) =
             shell("echo main panicked at a.rs; echo why; seq 20; echo no such file >&2; exit 3");
         process.start().unwrap();

@@ -8,18 +8,18 @@ use reeve_client::v1::Role;
 use reeve_local::{Fleet, ProxyMode};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
+async fn three_nodes_survive_a_kill_a_partition_and_a_pause() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).start().await?;
     let first = fleet.leader().await?.id();
 
     fleet.node(first)?.kill9()?;
     let second = fleet.leader().await?.id();
-    ensure!(first != second, "the dead lead");
+    ensure!(first != second, "the killed node is still the leader");
     fleet.node(first)?.start()?;
     fleet.wait_whole().await?;
 
-    // A leader whose links are cut is no leader to the others.
+    // When the leader's links are cut, the others elect a new one.
     fleet.hops().set_around(&format!("n{second}"), ProxyMode::Cut);
     let others = fleet.nodes().iter().filter(|node| node.id() != second);
     for node in others {
@@ -42,28 +42,28 @@ async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
     fleet.wait_whole().await?;
     let dir = fleet.dir().to_owned();
     fleet.shutdown().await?;
-    ensure!(!dir.exists(), "a temporary fleet left its folder");
+    ensure!(!dir.exists(), "a temporary fleet's folder was not removed");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_with_a_folder_comes_back_from_it() -> Result<()> {
+async fn persistent_fleet_restarts_from_its_folder() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let home = dir.path().join("fleet");
     let no_regions: [&str; 0] = [];
     let start = || Fleet::builder().regions(no_regions).dir(&home).start();
     let before = identity(&start().await?).await?;
-    // That one was dropped, which is as good as a power cut.
+    // The first fleet was dropped without a shutdown, which simulates a power cut.
     let fleet = start().await?;
     let after = identity(&fleet).await?;
-    ensure!(before == after, "another cluster came back: {before:?}, {after:?}");
+    ensure!(before == after, "the cluster changed after the restart: {before:?}, {after:?}");
     fleet.shutdown().await?;
     ensure!(home.join("fleet.json").exists(), "a kept fleet lost its folder");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_grows_and_shrinks_and_comes_back_as_it_was_left() -> Result<()> {
+async fn fleet_grows_and_shrinks_and_keeps_its_members_after_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let no_regions: [&str; 0] = [];
     let start = || {
@@ -73,23 +73,23 @@ async fn a_fleet_grows_and_shrinks_and_comes_back_as_it_was_left() -> Result<()>
     let mut fleet = start().await?;
     let added = fleet.add_node().await?.id();
     fleet.wait_whole().await?;
-    ensure!(added == 3 && !fleet.can_grow(), "node {added} came");
-    ensure!(fleet.add_node().await.is_err(), "nobody planned for a fourth one");
+    ensure!(added == 3 && !fleet.can_grow(), "node {added} was added");
+    ensure!(fleet.add_node().await.is_err(), "there is no spare for a fourth node");
     fleet.remove_node(1).await?;
     fleet.wait_whole().await?;
     ensure!(fleet.node(1).is_err() && fleet.hops().get("n2->n1").is_err());
     fleet.shutdown().await?;
     let fleet = start().await?;
     let ids: Vec<u64> = fleet.nodes().iter().map(|node| node.id()).collect();
-    ensure!(ids == [2, 3], "{ids:?} came back");
+    ensure!(ids == [2, 3], "nodes {ids:?} were restarted");
 
-    // What is in a log and looks like a secret does not go unseen.
+    // The leak scan finds a secret in a log.
     let token = fleet.token(Role::Service, "logged", "", &[]).await?;
     let mut log = OpenOptions::new().append(true).open(fleet.node(2)?.log())?;
     let honest = log.metadata()?.len();
     writeln!(log, "it came with {token}")?;
     let found = fleet.leaks().found;
-    // The report of all tests shall hold what programs wrote, not what was planted.
+    // Remove the planted secret, so that it does not appear in the suite's leak report.
     log.set_len(honest)?;
     ensure!(found.lines().count() == 1 && found.contains("n2.log"), "{found:?}");
     fleet.shutdown().await

@@ -11,13 +11,13 @@ use reeve_proto::error::{Reason, info};
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::{Request, Streaming};
 
-/// Nothing here takes nearly as long.
+/// Far longer than any step needs.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Longer than the test: who waits for it never ends.
+/// A drain timeout longer than the test, so that the test fails if the node waits for it.
 const DRAIN: &str = "[runtime]\ndrain_ms = 3600000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Result<()> {
+async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let builder = Fleet::builder().regions(no_regions).direct();
     let fleet = builder.node_settings(DRAIN.parse()?).start().await?;
@@ -25,56 +25,56 @@ async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Res
     let other = fleet.nodes().iter().find(|node| node.id() != first.id());
     let other = other.context("another node")?;
 
-    // Two that are open for as long as they like, and one that is at work: it waits for us to read on.
+    // Two endless streams, and one call in progress that is blocked until the test reads more.
     let mut watch = watch(first).await?;
     let mut tail = tail(first).await?;
     let mut copy = copy(&fleet, first).await?;
     let pid = first.pid().and_then(Pid::from_raw).context("it runs")?;
     kill_process(pid, Signal::TERM)?;
 
-    // Leadership goes first.
+    // Leadership is transferred first.
     until("another leader", TIMEOUT, async || {
         let seen = get_cluster(other).await?;
         Ok((![0, first.id()].contains(&seen.leader_id)).then_some(()))
     })
     .await?;
 
-    // Then nobody new is let in, and whoever only waits is sent away.
+    // Then the node ends its endless streams and stops accepting connections.
     let status = ends(&mut watch).await?;
     ensure!(info(&status).reason == Reason::NodeStopping, "a watch: {status}");
     let status = ends(&mut tail).await?;
     ensure!(info(&status).reason == Reason::NodeStopping, "a tail: {status}");
-    until("the door to be closed", TIMEOUT, async || {
+    until("the listener to close", TIMEOUT, async || {
         let knocked = tokio::net::TcpStream::connect(first.address()).await;
         Ok(knocked.is_err().then_some(()))
     })
     .await?;
 
-    // As long as there is work, it is one of the group: what is written now reaches it.
+    // While a call is in progress, the node stays in the Raft group and receives new entries.
     fleet.token(v1::Role::Service, "while-it-leaves", "", &[]).await?;
     let leader = leader_of(&fleet, first).await?;
     let written = get_cluster(&leader).await?.applied_index;
-    until("the leaving node to have what is written", TIMEOUT, async || {
+    until("the stopping node to replicate the write", TIMEOUT, async || {
         let leader = leader_of(&fleet, first).await?;
         let seen = get_cluster(&leader).await?;
         let stopping = seen.nodes.iter().find(|node| node.id == first.id());
         Ok(stopping.filter(|node| node.matched_index >= written).map(drop))
     })
     .await?;
-    ensure!(first.is_running(), "it left its work: {:?}", first.exit_code());
+    ensure!(first.is_running(), "it exited with a call in progress: {:?}", first.exit_code());
 
-    // The work ends well, and with it the node.
+    // The call completes, and then the node exits.
     let mut sum = Vec::new();
     while let Some(piece) = tokio::time::timeout(TIMEOUT, copy.message()).await?? {
         sum = piece.sha256;
     }
-    ensure!(sum.len() == 32, "the copy came without its end");
+    ensure!(sum.len() == 32, "the snapshot ended without its checksum");
     let code = until("the node to leave", TIMEOUT, async || Ok(first.exit_code())).await?;
     ensure!(code == 0, "it ended with {code}");
     in_order(first)
 }
 
-/// What a node says while it stops, as it stands in its log.
+/// Checks that the node logged the shutdown's stages in order.
 fn in_order(node: &Node) -> Result<()> {
     let log = std::fs::read_to_string(node.log())?;
     let log_messages = [
@@ -107,7 +107,7 @@ async fn tail(node: &Node) -> Result<Streaming<v1::TailRecordsResponse>> {
     Ok(stream)
 }
 
-/// A copy of the registry, through a window so small that the node waits for whoever reads.
+/// Starts a snapshot download with a flow-control window so small that the node must wait for the reader.
 async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotResponse>> {
     let tuning = Tuning { stream_window_bytes: 64, ..Tuning::default() };
     let connector = connector(fleet.admin(), ExpectedNode::Node(node.id()))?;
@@ -115,22 +115,22 @@ async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotRe
     let request = Request::new(v1::SaveSnapshotRequest {});
     let mut stream = ClusterServiceClient::new(channel).save_snapshot(request).await?.into_inner();
     let first = tokio::time::timeout(TIMEOUT, stream.message()).await??;
-    first.and_then(|first| first.about).context("it does not say what comes")?;
+    first.and_then(|first| first.about).context("the first message has no snapshot metadata")?;
     Ok(stream)
 }
 
-/// Reads on until the node ends it.
+/// Reads a stream until the node ends it with an error.
 async fn ends<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
     loop {
         match tokio::time::timeout(TIMEOUT, stream.message()).await? {
             Ok(Some(_)) => {}
-            Ok(None) => anyhow::bail!("it ended without a word"),
+            Ok(None) => anyhow::bail!("the stream ended without an error status"),
             Err(status) => return Ok(status),
         }
     }
 }
 
-/// The one that leads now, which is not the one that leaves.
+/// The current leader, which must not be the stopping node.
 async fn leader_of(fleet: &Fleet, stopping: &Node) -> Result<std::sync::Arc<Node>> {
     let mut others = fleet.nodes().iter().filter(|node| node.id() != stopping.id());
     let other = others.next().context("another node")?;

@@ -1,12 +1,12 @@
-//! What a cached resolve costs a service while the watch brings changes, beside a cache of moka and a map behind a lock.
+//! Measures a cached resolve while the watch applies changes, compared with a moka cache and a map behind a lock.
 //!
 //! ```text
 //! cargo bench -p reeve-load --bench resolve                 # means by criterion, then percentiles of single calls
-//! cargo bench -p reeve-load --bench resolve -- percentiles  # the latter alone
+//! cargo bench -p reeve-load --bench resolve -- percentiles  # only the percentiles
 //! ```
-//! Each selector is made right before its call, outside of what is timed: a service has just read it from its request.
-//! A single call is timed by clock overhead; what the two cost without a call between them is in the table,
-//! and taken off nothing.
+//! Each selector is built just before its call and is not timed, because a service has just parsed it from a request.
+//! The row "clock overhead" shows the cost of the two clock reads around each call. It is not subtracted from other
+//! rows.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
@@ -35,12 +35,12 @@ const THREADS: [usize; 2] = [1, 8];
 
 type Found = Option<Arc<Resolution>>;
 
-/// What finds tenants, and hears of changes.
+/// A cache under test.
 trait Subject: Send + Sync {
     fn name(&self) -> &'static str;
     fn find(&self, selector: &Selector, key: &str) -> Found;
     fn change(&self, number: u64);
-    /// To find nothing is quick, and must not pass for a result.
+    /// Whether every lookup must succeed. A miss is fast, and would distort the result.
     fn knows_all(&self) -> bool {
         true
     }
@@ -68,7 +68,7 @@ impl Subject for Reeve {
     }
 }
 
-/// Finds and keeps whole answers by the text of their claim, as a service would without us.
+/// A moka cache of resolutions by claim, as a service might build without Reeve's client.
 struct Moka(moka::sync::Cache<String, Arc<Resolution>>);
 
 impl Subject for Moka {
@@ -102,7 +102,7 @@ impl Subject for Plain {
     }
 }
 
-/// Nothing at all: what timing costs by itself.
+/// Does nothing, to measure the cost of the timing itself.
 struct Nothing;
 
 impl Subject for Nothing {
@@ -139,18 +139,18 @@ fn subjects(tenants: u64) -> Vec<Arc<dyn Subject>> {
     vec![Arc::new(reeve), Arc::new(moka), Arc::new(plain)]
 }
 
-/// Who is asked for.
+/// How requests are distributed over the tenants.
 #[derive(Clone, Copy)]
 enum Distribution {
-    /// As hospitals are: the n-th busiest 1/n as often as the busiest (Zipf, 1.0).
+    /// Zipf with exponent 1: the n-th busiest tenant gets 1/n as many requests as the busiest.
     Busiest,
-    /// Each as often as any other: nobody is in the processor's cache.
+    /// Uniform, so that few tenants are in the CPU cache.
     Anybody,
 }
 
 const ALL: [(Distribution, &str); 2] = [(Distribution::Busiest, "zipf"), (Distribution::Anybody, "uniform")];
 
-/// Draws who is asked for, and names them as a request does: anew each time.
+/// Draws tenants, and builds a new selector each time, as a request does.
 struct Requests {
     tenants: u64,
     whom: Distribution,
@@ -173,7 +173,7 @@ impl Requests {
             Distribution::Busiest => tenants.powf(share) - 1.0,
             Distribution::Anybody => tenants * share,
         };
-        // Those who are busy lie anywhere.
+        // Scatter the busy tenants over the whole range.
         named(rank as u64 * 7919 % self.tenants)
     }
 }
@@ -183,7 +183,7 @@ fn named(number: u64) -> (Selector, String) {
     (Selector::domain(&domain).unwrap(), domain)
 }
 
-/// Changes one tenant after the other while it lives.
+/// A background thread that changes one tenant after another.
 struct Changes {
     ended: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<u64>>,
@@ -193,7 +193,7 @@ impl Changes {
     fn of(subject: &Arc<dyn Subject>, tenants: u64) -> Changes {
         let ended = Arc::new(AtomicBool::new(false));
         let (subject, is_over) = (subject.clone(), ended.clone());
-        // A watch that was silent meanwhile vouches again, before anybody asks.
+        // Send a change first, to renew leases that expired while the watch was idle.
         subject.change(0);
         let thread = thread::spawn(move || {
             let mut changes = 0;
@@ -287,7 +287,7 @@ fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], tenants: u64)
     group.finish();
 }
 
-/// Nanoseconds that `calls` calls in each of `threads` took a thread, on average; making the requests is in them.
+/// The mean time in nanoseconds that a thread takes for `calls` calls, including building the selectors.
 fn together(subject: &Arc<dyn Subject>, tenants: u64, whom: Distribution, threads: usize, calls: u64) -> u64 {
     let start = Arc::new(Barrier::new(threads));
     let workers: Vec<_> = (0..threads as u64)
@@ -312,14 +312,14 @@ fn together(subject: &Arc<dyn Subject>, tenants: u64, whom: Distribution, thread
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let says = |word: &str| arguments.iter().any(|argument| argument == word);
-    // As a test it only shows that everything is found.
+    // Under `cargo test`, only check that every tenant is found.
     let is_test = says("--test") || !says("--bench");
     let (tenants, calls) = if is_test { (1_000, 10_000) } else { (TENANTS, 4_000_000) };
     let subjects = subjects(tenants);
     for subject in &subjects {
         subject.change(0);
         let (selector, key) = named(7);
-        let found = subject.find(&selector, &key).expect("a tenant that is there");
+        let found = subject.find(&selector, &key).expect("the tenant is cached");
         assert_eq!(found.tenant.as_str(), "t_000000000007", "{}", subject.name());
     }
     if !says("percentiles") && !is_test {

@@ -1,7 +1,7 @@
 //! Runs calls for a set time, in a closed loop or at a fixed rate (open loop).
 //!
-//! In an open run a call that had to wait for a free worker is timed from when it should have begun, so that
-//! a slow answer counts against every call it kept waiting.
+//! In an open loop, a call that had to wait for a free worker is timed from its scheduled start. A slow response
+//! therefore counts against every call that it delayed.
 
 use std::future::Future;
 use std::num::NonZeroU32;
@@ -15,29 +15,30 @@ use tokio::time::Instant;
 
 use crate::tally::Tally;
 
-/// A call without an answer for so long has failed.
+/// A call fails if it gets no response within this time.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// What such a call is counted under.
+/// The error reason of a call that timed out.
 pub const NO_ANSWER: &str = "NO_ANSWER";
-/// After a failure, so that a node that turns everybody away is not stormed.
+/// The delay after a failure, so that a node that rejects every call is not flooded.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 
-/// How much is asked, and for how long.
+/// The size and duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Calls under way at any time; in an open run at most.
+    /// The number of concurrent calls; in an open loop, their maximum.
     pub in_flight: usize,
-    /// Time before the measured one.
+    /// The unmeasured time at the start.
     pub warm_up: Duration,
     pub measured: Duration,
-    /// Calls a second by the clock; none: closed.
+    /// Calls per second for an open loop; `None` for a closed loop.
     pub rate: Option<NonZeroU32>,
-    /// Calls at most, those of the warm-up too.
+    /// The maximum number of calls, including those of the warm-up.
     pub calls_max: Option<u64>,
 }
 
 impl Load {
-    /// When a call shall begin, counted from the start; none when it is one too many. `now` is when it could.
+    /// The scheduled start of a call, relative to the start of the run; `None` if the run is over. `now` is when a
+    /// worker became free.
     fn begins(&self, number: u64, now: Duration) -> Option<Duration> {
         let begins = match self.rate {
             Some(rate) => Duration::from_secs_f64(number as f64 / f64::from(rate.get())),
@@ -48,7 +49,7 @@ impl Load {
     }
 }
 
-/// Makes a caller for each worker, lets them call, and tells how it went. Calls are numbered from 0.
+/// Creates a caller for each worker, runs them, and returns the results. Calls are numbered from 0.
 pub async fn drive<M, C, F>(load: &Load, mut caller: M) -> Tally
 where
     M: FnMut(usize) -> C,
@@ -65,7 +66,7 @@ where
     for worker in 0..load.in_flight {
         workers.spawn(run.clone().work(caller(worker)));
     }
-    // A worker that panicked has panicked in the caller's code: it does so here as well.
+    // `join_all` propagates a panic from the caller's code.
     workers.join_all().await;
     let mut tally = std::mem::take(&mut *run.tally.lock());
     tally.begin_at(load.warm_up);
@@ -125,11 +126,11 @@ mod tests {
     }
 
     #[test]
-    fn an_open_run_keeps_to_the_clock_and_a_closed_one_to_the_answers() {
+    fn open_loop_follows_its_schedule_and_closed_loop_starts_at_once() {
         let open = load(1_000);
-        assert_eq!(open.begins(0, 5 * MS), Some(Duration::ZERO), "late, and counted so");
+        assert_eq!(open.begins(0, 5 * MS), Some(Duration::ZERO), "a late call keeps its scheduled start");
         assert_eq!(open.begins(250, MS), Some(250 * MS));
-        assert_eq!(open.begins(60_000, MS), None, "behind the end");
+        assert_eq!(open.begins(60_000, MS), None, "it is after the end of the run");
         let closed = load(0);
         assert_eq!(closed.begins(250, MS), Some(MS));
         assert_eq!(closed.begins(0, Duration::from_secs(60)), None);
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_answer_counts_against_those_it_kept_waiting() {
+    async fn slow_response_counts_against_the_calls_it_delayed() {
         let five = Load { calls_max: Some(5), ..load(1_000) };
         let slow = drive(&five, |_| {
             |_| async {
@@ -148,12 +149,12 @@ mod tests {
         });
         let tally = slow.await;
         assert_eq!(tally.count(), 5);
-        // The fifth should have begun after 4 ms, and could only after four slow ones.
+        // The fifth call was scheduled at 4 ms, but had to wait for four slow ones.
         assert!(tally.max_ms() >= 95.0, "{}", tally.max_ms());
     }
 
     #[tokio::test]
-    async fn failures_are_counted_by_reason_and_the_warm_up_not_at_all() {
+    async fn failures_are_counted_by_reason_and_warm_up_calls_are_ignored() {
         let some = Load { in_flight: 4, calls_max: Some(40), ..load(0) };
         let odd = |number: u64| async move {
             match number % 2 {

@@ -8,7 +8,7 @@ use crate::driver::{Load, drive};
 use crate::tally::Tally;
 use crate::target::reason_of;
 
-/// Calls for a while.
+/// Runs the load with empty calls.
 pub async fn measure(channels: &[Channel], load: &Load) -> Tally {
     drive(load, |worker| {
         let client = BenchServiceClient::new(channels[worker % channels.len()].clone());

@@ -34,7 +34,7 @@ impl Level {
         }
     }
 
-    /// Bounded goes unsaid: the registry's own default is what clients meet.
+    /// Bounded is sent as no level, so that the registry's default applies, as it does for real clients.
     fn wire(self) -> Option<v1::ReadLevel> {
         let level = match self {
             Level::Bounded => return None,
@@ -45,7 +45,7 @@ impl Level {
     }
 }
 
-/// A domain of each tenant, or its slug where it has none.
+/// A domain of each tenant, or its slug if it has no domain.
 pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     let claim = |tenant: &v1::Tenant| {
         let mut claims = tenant.claims.iter();
@@ -57,7 +57,8 @@ pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     tenants.iter().map(claim).collect()
 }
 
-/// Resolves for a while. There must be a claim. As a service's client does, it names the CA that it was sent.
+/// Runs the load with resolves. `claims` must not be empty. Like a real client, it sends the hash of the CA that it
+/// already has.
 pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Level, load: &Load) -> Tally {
     let server_ca = Arc::new(ServerCaCache::default());
     drive(load, |worker| {
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_is_asked_for_by_its_domain_or_else_by_its_slug() {
+    fn tenant_is_resolved_by_its_domain_or_else_by_its_slug() {
         let claim = |kind: v1::claim::Kind, key: &str| v1::Claim { kind: kind.into(), key: key.into() };
         let tenant = |claims| v1::Tenant { slug: "a".into(), claims, ..Default::default() };
         let slug = claim(v1::claim::Kind::Slug, "a");
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_is_what_clients_get_unasked() {
+    fn bounded_is_the_default_and_is_not_sent() {
         assert_eq!(Level::default().wire(), None);
         let level = Level::Linearizable.wire().and_then(|read| read.level);
         assert!(matches!(level, Some(Wire::Linearizable(_))));

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Three digits of each latency are kept, up to an hour; longer ones count as an hour.
+/// Latencies have three significant digits. Those longer than an hour count as an hour.
 const DIGITS: u8 = 3;
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 
 /// Latencies in microseconds and errors by reason.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// None until the first good call.
+    /// `None` until the first successful call.
     latencies: Option<Histogram<u64>>,
     errors: BTreeMap<String, u64>,
-    /// When the first that counts could begin, and when the last ended.
+    /// The start of the measured period. The next field is the end of the last call.
     from: Duration,
     until: Duration,
 }
 
 impl Tally {
-    /// Writes down how one call went.
+    /// Records the result of one call.
     pub fn note(&mut self, ended: Duration, took: Duration, answered: Result<(), String>) {
         self.until = self.until.max(ended);
         match answered {
@@ -37,7 +37,7 @@ impl Tally {
 
     fn took(&mut self, took: Duration) {
         if self.latencies.is_none() {
-            // It refuses only bounds and digits that no histogram can have.
+            // This fails only for invalid bounds or digits, which are constants here.
             self.latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS).ok();
         }
         if let Some(latencies) = &mut self.latencies {
@@ -50,18 +50,18 @@ impl Tally {
         self.from = from;
     }
 
-    /// Good calls.
+    /// The number of successful calls.
     pub fn count(&self) -> u64 {
         self.latencies.as_ref().map_or(0, Histogram::len)
     }
 
-    /// Good calls a second, until the last one ended.
+    /// Successful calls per second, up to the end of the last one.
     pub fn per_second(&self) -> f64 {
         let span = self.until.saturating_sub(self.from).as_secs_f64();
         if span > 0.0 { self.count() as f64 / span } else { 0.0 }
     }
 
-    /// The latency that this part of the calls did not exceed: 0.5 is the median.
+    /// The latency at this quantile; 0.5 is the median.
     pub fn quantile_ms(&self, part: f64) -> f64 {
         let at = self.latencies.as_ref().map(|all| all.value_at_quantile(part));
         at.unwrap_or(0) as f64 / 1_000.0

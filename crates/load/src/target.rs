@@ -11,11 +11,11 @@ use reeve_proto::error::reason_name;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// Tenants that are gone round over.
+/// The maximum number of tenants that a load cycles through.
 const TENANTS_MAX: usize = 10_000;
 const PAGE: u32 = 1_000;
 
-/// A cluster, and the identity that is shown to it.
+/// A cluster, and the identity with which to call it.
 pub struct Target {
     nodes: Vec<String>,
     connector: Connector,
@@ -23,7 +23,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Nothing is dialled yet.
+    /// Creates a target without connecting.
     pub fn new(nodes: Vec<String>, credentials: Credentials) -> Result<Target, Error> {
         let connector = connector(&credentials, ExpectedNode::AnyNode)
             .map_err(|error| Error::Invalid { what: "credentials", why: error.to_string() })?;
@@ -34,12 +34,12 @@ impl Target {
         &self.nodes
     }
 
-    /// Whichever node serves, for what is not measured.
+    /// A client that fails over between nodes, for calls that are not measured.
     pub fn api(&self) -> &Api {
         &self.api
     }
 
-    /// So many connections, dealt out over the nodes in their order. Failing over is left out on purpose.
+    /// Creates `count` channels, assigned to the nodes in round-robin order. They deliberately do not fail over.
     pub fn channels(&self, count: usize) -> Result<Vec<Channel>, Error> {
         let nodes = self.nodes.iter().cycle().take(count);
         let dial = |node: &String| {
@@ -71,7 +71,7 @@ impl Target {
     }
 }
 
-/// What a failed call is counted under: the stable reason, or the code where none was given.
+/// The key under which a failed call is counted: its stable reason, or else its status code.
 pub fn reason_of(status: &Status) -> String {
     match reason(status) {
         Some(reason) => reason_name(reason).to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! writer ── UpdateTenant ──► called at, acknowledged at (revision) ─┐
-//! watchers ◄── DELTA ── heard at (revision) ────────────────────────┴─► settle ─► Watched
+//! watchers ◄── DELTA ── received at (revision) ─────────────────────┴─► settle ─► WatchLatencies
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,13 +25,13 @@ use crate::tally::Tally;
 use crate::target::reason_of;
 use crate::write;
 
-/// Streams that are opened at the same time.
+/// The number of streams that are opened concurrently.
 const OPENING: usize = 64;
-/// What a watcher that has not heard for so long after the last change is counted under.
+/// The error reason of a change that a watcher did not receive within `HEAR_TIMEOUT` after the last change.
 const NOT_RECEIVED: &str = "NOT_HEARD";
 const HEAR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is to be run.
+/// The size and duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub watchers: usize,
@@ -41,34 +41,34 @@ pub struct Plan {
     pub measured: Duration,
 }
 
-/// What a watcher has to say.
+/// An event from one watcher.
 #[derive(Debug)]
 pub enum WatcherEvent {
     Change {
         revision: u64,
         at: Instant,
     },
-    /// Its stream is over.
+    /// The watcher's stream ended, for this reason.
     Ended(String),
 }
 
-/// When a change was asked for, and when it was acknowledged.
+/// When a change was sent, and when it was acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct ChangeTimes {
     called: Instant,
     acknowledged: Instant,
 }
 
-/// How long watchers took to hear.
+/// The delays until watchers received the changes.
 #[derive(Debug, Default)]
 pub struct WatchLatencies {
-    /// From the acknowledgement; what was heard before it came counts as at once.
+    /// Measured from the acknowledgement. A change that arrived earlier counts as zero.
     pub from_ack: Tally,
-    /// From the call, so that an acknowledgement which is late itself hides nothing.
+    /// Measured from the start of the call, so that a late acknowledgement cannot hide a delay.
     pub from_call: Tally,
 }
 
-/// Opens the streams, makes changes, and waits until all were heard. There must be a tenant.
+/// Opens the streams, makes changes, and waits until all were received. `tenants` must not be empty.
 pub async fn measure(
     channels: &[Channel],
     tenants: Vec<v1::Tenant>,
@@ -76,7 +76,7 @@ pub async fn measure(
 ) -> Result<WatchLatencies, Error> {
     let after = revision(&channels[0], &tenants[0]).await?;
     let (tell, hear) = mpsc::unbounded_channel();
-    // Dropped at the end, and the watchers with it.
+    // Dropping this at the end stops the watchers.
     let mut watchers = JoinSet::new();
     for stream in open(channels, plan.watchers, after).await? {
         watchers.spawn(watch(stream, tell.clone()));
@@ -91,7 +91,7 @@ pub async fn measure(
     Ok(follow(plan, hear, change).await)
 }
 
-/// Makes changes by the clock and holds each watcher to each of them. A change answers with its revision.
+/// Makes changes at a fixed rate, and expects every watcher to receive each. `change` returns its revision.
 pub async fn follow(
     plan: &Plan,
     mut hear: mpsc::UnboundedReceiver<WatcherEvent>,
@@ -120,7 +120,7 @@ pub async fn follow(
     watched
 }
 
-/// Where watchers begin: what is there already need not be sent to each of them.
+/// The current revision. Watchers start after it, which skips the initial listing.
 async fn revision(channel: &Channel, tenant: &v1::Tenant) -> Result<u64, Error> {
     let request = v1::GetTenantRequest { tenant: tenant.id.clone(), ..Default::default() };
     let answer = TenantServiceClient::new(channel.clone()).get_tenant(request).await?;
@@ -162,11 +162,11 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
             return;
         }
     };
-    // Nobody listens when the run is over.
+    // The receiver is gone once the run is over.
     let _ = tell.send(WatcherEvent::Ended(over));
 }
 
-/// Makes one change after the other; those that are measured, by their revision.
+/// Makes changes one at a time. Returns the times of those after the warm-up, by revision.
 async fn make(
     mut change: impl AsyncFnMut(u64) -> Result<u64, String>,
     plan: &Plan,
@@ -196,7 +196,7 @@ async fn make(
     made
 }
 
-/// Puts what was heard beside what was made.
+/// Matches the received events with the changes, and records the latencies and the missing deliveries.
 fn settle(
     watched: &mut WatchLatencies,
     begun: Instant,
@@ -227,12 +227,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_watcher_is_held_to_each_change() {
+    fn every_watcher_must_receive_every_change() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
         let made = |called, acknowledged| ChangeTimes { called: at(called), acknowledged: at(acknowledged) };
         let made = BTreeMap::from([(7, made(980, 1_000)), (9, made(1_990, 2_000))]);
-        // One heard early, one late, one not at all; and somebody else's change in between.
+        // One delivery is early, two are late and one is missing. Revision 8 is an unrelated change.
         let received = [(7, at(990)), (7, at(1_040)), (8, at(1_500)), (9, at(2_010))];
         let mut watched = WatchLatencies::default();
         settle(&mut watched, begun, &made, &received, 2);

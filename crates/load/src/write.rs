@@ -10,7 +10,7 @@ use crate::driver::{Load, drive};
 use crate::tally::Tally;
 use crate::target::reason_of;
 
-/// A change of each tenant, still without a name of its own.
+/// An update for each tenant, still without a request id.
 pub fn changes(tenants: Vec<v1::Tenant>) -> Arc<[v1::UpdateTenantRequest]> {
     tenants.into_iter().map(change).collect()
 }
@@ -24,12 +24,12 @@ fn change(tenant: v1::Tenant) -> v1::UpdateTenantRequest {
     }
 }
 
-/// The n-th change, going round, under an id that was never used.
+/// The n-th update in round-robin order, with a new request id.
 pub fn nth(changes: &[v1::UpdateTenantRequest], number: u64) -> v1::UpdateTenantRequest {
     v1::UpdateTenantRequest { request_id: request_id(), ..changes[number as usize % changes.len()].clone() }
 }
 
-/// Writes for a while. There must be a change.
+/// Runs the load with writes. `changes` must not be empty.
 pub async fn measure(channels: &[Channel], changes: Arc<[v1::UpdateTenantRequest]>, load: &Load) -> Tally {
     drive(load, |worker| {
         let client = TenantServiceClient::new(channels[worker % channels.len()].clone());
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_leaves_everything_as_it_is_and_happens_under_a_new_name() {
+    fn update_changes_nothing_and_has_a_new_request_id() {
         let tenant = v1::Tenant {
             id: "t_1".into(),
             slug: "a".into(),

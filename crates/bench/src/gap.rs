@@ -8,7 +8,7 @@ pub fn longest(mut acknowledged: Vec<Duration>) -> Option<Duration> {
     acknowledged.windows(2).map(|two| two[1] - two[0]).max()
 }
 
-/// The value that this part of all does not exceed, by nearest rank: of few values p99 is the largest.
+/// A quantile by nearest rank. With few values, p99 is the largest one.
 pub fn quantile(values: &[f64], part: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_silence_is_found_in_any_order() {
+    fn longest_gap_is_found_in_unsorted_input() {
         let ms = |list: &[u64]| list.iter().copied().map(Duration::from_millis).collect::<Vec<_>>();
         let found = longest(ms(&[900, 10, 20, 30, 890]));
         assert_eq!(found, Some(Duration::from_millis(860)));
@@ -29,7 +29,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_values_that_were_seen() {
+    fn quantiles_are_not_interpolated() {
         let gaps = [0.9, 0.5, 0.7, 0.6];
         assert_eq!(quantile(&gaps, 0.5), Some(0.6));
         assert_eq!(quantile(&gaps, 0.99), Some(0.9));

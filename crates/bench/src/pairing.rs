@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-/// Values by what was measured, one for each round.
+/// Series of values by name, with one value for each round.
 #[derive(Debug, Default)]
 pub struct Samples {
     series: BTreeMap<String, Vec<f64>>,
@@ -17,18 +17,18 @@ impl Samples {
         self.series.entry(series.to_owned()).or_default().push(value);
     }
 
-    /// All rounds of one thing.
+    /// The values of one series.
     pub fn of(&self, series: &str) -> &[f64] {
         self.series.get(series).map_or(&[], Vec::as_slice)
     }
 
-    /// Two things, round by round.
+    /// Compares two series round by round.
     pub fn pair(&self, ours: &str, peer: &str) -> Result<Comparison> {
         Comparison::of(self.of(ours), self.of(peer))
     }
 }
 
-/// Ours beside a peer's.
+/// A comparison of Reeve with its peer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
     /// Medians over the rounds.
@@ -38,11 +38,11 @@ pub struct Comparison {
     pub ratio: f64,
     /// The rounds' least and greatest ratio.
     pub range: [f64; 2],
-    /// What all of this was made of.
+    /// The values that the comparison was computed from.
     pub rounds: Rounds,
 }
 
-/// One thing in the order of its rounds, ours and the peer's.
+/// Reeve's and the peer's values, in round order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rounds {
     pub ours: Vec<f64>,
@@ -50,7 +50,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Ours by the peer's, round by round.
+    /// Reeve's value divided by the peer's, for each round.
     pub fn ratios(&self) -> Vec<f64> {
         let sides = self.ours.iter().zip(&self.peer);
         sides.map(|(ours, peer)| ours / peer).collect()
@@ -81,12 +81,12 @@ impl Comparison {
     }
 }
 
-/// A value as fine as it can be told: below that, a difference says nothing, and a ratio less.
+/// Raises a value to the measurement's resolution, because ratios of smaller values are meaningless.
 pub fn no_finer_than(floor: f64, value: f64) -> f64 {
     value.max(floor)
 }
 
-/// The middle, or between the two middles; nothing's is 0.
+/// The median; 0 for an empty slice.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -103,9 +103,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_the_median_of_neighbours_not_of_strangers() {
+    fn ratio_is_the_median_of_the_per_round_ratios() {
         let mut samples = Samples::default();
-        // The machine slowed down to a tenth half-way; the ratios did not.
+        // The machine becomes ten times slower halfway, which does not affect the ratios.
         for (ours, peer) in [(300.0, 100.0), (220.0, 100.0), (26.0, 10.0), (20.0, 10.0)] {
             samples.push("ours", ours);
             samples.push("peer", peer);
@@ -115,18 +115,18 @@ mod tests {
         assert_eq!(pairing.range, [2.0, 3.0]);
         assert_eq!((pairing.ours, pairing.peer), (123.0, 55.0));
         let ratios = pairing.rounds.ratios();
-        assert_eq!(ratios[..2], [3.0, 2.2], "each round's is kept");
+        assert_eq!(ratios[..2], [3.0, 2.2], "each round's ratio is kept");
     }
 
     #[test]
-    fn what_cannot_be_told_apart_makes_no_ratio() {
+    fn values_below_the_resolution_have_a_ratio_of_one() {
         let floored = |values: [f64; 2]| values.map(|value| no_finer_than(1.0, value));
         let pairing = Comparison::of(&floored([0.4, 9.0]), &floored([0.0, 3.0])).unwrap();
         assert_eq!(pairing.range, [1.0, 3.0]);
     }
 
     #[test]
-    fn rounds_that_have_no_neighbour_are_refused() {
+    fn unpaired_empty_or_zero_rounds_are_rejected() {
         assert!(Comparison::of(&[1.0, 2.0], &[1.0]).is_err());
         assert!(Comparison::of(&[], &[]).is_err());
         let nothing = Comparison::of(&[1.0], &[0.0]).unwrap_err();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_lies_in_the_middle() {
+    fn median_handles_odd_even_and_empty_input() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
         assert_eq!(median(&[]), 0.0);

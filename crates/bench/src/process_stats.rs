@@ -7,7 +7,7 @@ pub fn resident(pid: i32) -> Result<u64> {
     memory(pid, "VmRSS:")
 }
 
-/// The largest that its resident set has been, in bytes.
+/// The peak resident set of a process, in bytes.
 pub fn peak_resident(pid: i32) -> Result<u64> {
     memory(pid, "VmHWM:")
 }
@@ -24,7 +24,7 @@ fn parse(status: &str, field: &str) -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// The value of a metric whose labels hold this word; 0 while there is none.
+/// The value of the metric that has `label` as a label value; 0 if there is none.
 pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     let quoted = format!("\"{label}\"");
     let mut lines = page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
@@ -35,7 +35,7 @@ pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     value.unwrap_or_default()
 }
 
-/// The value of one that has no labels.
+/// The value of a metric without labels; 0 if there is none.
 pub fn gauge(page: &str, name: &str) -> f64 {
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
     page.lines().find_map(value).unwrap_or_default()
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_in_bytes_and_a_process_that_is_not_there_has_none() {
+    fn memory_is_read_in_bytes_and_a_missing_process_is_an_error() {
         assert_eq!(parse("Name:\ta\nVmRSS:\t     12 kB\nVmData: 1 kB\n", "VmRSS:"), Some(12_288));
         assert_eq!(parse("Name:\ta\n", "VmRSS:"), None);
         assert!(resident(i32::try_from(std::process::id()).unwrap()).unwrap() > 0);
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_metric_is_told_by_its_label() {
+    fn metric_is_selected_by_its_label() {
         let page =
             "# TYPE a_sum\na_sum{op=\"install\"} 1\na_sum{op=\"write\"} 2.5\na_sum_more{op=\"write\"} 9\n";
         assert_eq!(metric(page, "a_sum", "write"), 2.5);

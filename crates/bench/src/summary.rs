@@ -58,7 +58,7 @@ pub const KEYS: [&str; 45] = [
     "tenants_100k_resolve_vs_1k",
 ];
 
-/// What a value counts.
+/// The unit of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Unit {
     #[serde(rename = "1/s")]
@@ -82,7 +82,7 @@ impl Unit {
     }
 }
 
-/// Under which circumstances.
+/// The conditions under which a row was measured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Settings {
     pub reeve: String,
@@ -92,9 +92,9 @@ pub struct Settings {
     pub nodes: usize,
     pub tls: &'static str,
     pub fsync: &'static str,
-    /// A smoke test: good for nothing else.
+    /// Whether the run was a smoke test, whose values are not valid measurements.
     pub quick: bool,
-    /// Tenants of ours, and keys of the peer's.
+    /// The number of tenants in Reeve, and of keys in the peer.
     pub tenants: usize,
     pub connections: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,13 +109,13 @@ pub struct Settings {
     pub watchers: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kills: Option<usize>,
-    /// Calls a second by the clock, of ours and of the peer.
+    /// The fixed rates of Reeve and of the peer, in calls per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rates: Option<[u32; 2]>,
-    /// What else there is to say of this row.
+    /// Additional information about this row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Calls of ours, and of the peer's, that failed while this row was measured.
+    /// The numbers of Reeve's and the peer's calls that failed while this row was measured.
     pub failed: [u64; 2],
 }
 
@@ -146,7 +146,7 @@ impl Settings {
     }
 }
 
-/// One thing, ours and the peer's.
+/// One measurement of Reeve, and optionally of its peer.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     pub ours: f64,
@@ -154,18 +154,18 @@ pub struct Row {
     pub ratio: Option<f64>,
     /// The least and the greatest of the paired ratios.
     pub ratio_range: Option<[f64; 2]>,
-    /// Processor time of all nodes for each call, in microseconds: ours and the peer's.
+    /// The CPU time of all nodes per call in microseconds, for Reeve and for the peer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_us: Option<[f64; 2]>,
     pub unit: Unit,
     pub settings: Settings,
-    /// Kept beside the summary, in `rounds.json`.
+    /// Stored separately, in `rounds.json`.
     #[serde(skip)]
     pub rounds: Option<Rounds>,
 }
 
 impl Row {
-    /// Rounds of both, side by side.
+    /// A row that compares Reeve with its peer.
     pub fn paired(pairing: Comparison, unit: Unit, settings: Settings) -> Row {
         Row {
             ours: pairing.ours,
@@ -179,12 +179,12 @@ impl Row {
         }
     }
 
-    /// What has no peer.
+    /// A row without a peer.
     pub fn unpaired(ours: f64, unit: Unit, settings: Settings) -> Row {
         Row { ours, peer: None, ratio: None, ratio_range: None, cpu_us: None, unit, settings, rounds: None }
     }
 
-    /// The same, with what a call of ours and of the peer's cost the nodes.
+    /// Adds the CPU time per call of Reeve and of the peer.
     pub fn costing(mut self, cpu: Comparison) -> Row {
         self.cpu_us = Some([cpu.ours, cpu.peer]);
         self
@@ -213,19 +213,19 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Takes the rows; one for each key, in their order.
+    /// A full summary. It needs one row for each of `KEYS`, in that order.
     pub fn of(rows: Vec<(&'static str, Row)>) -> Result<Summary> {
         let found: Vec<_> = rows.iter().map(|(key, _)| *key).collect();
         ensure!(found == KEYS, "the rows are {found:?}, and should be {KEYS:?}");
         Ok(Summary { rows })
     }
 
-    /// Takes the rows of one part.
+    /// A summary of one part of a run.
     pub fn of_part(rows: Vec<(&'static str, Row)>) -> Summary {
         Summary { rows }
     }
 
-    /// What each row was made of, round by round; what was measured once has none.
+    /// Each row's values per round. Rows without a peer have none.
     pub fn rounds(&self) -> BTreeMap<&'static str, &Rounds> {
         let rows = self.rows.iter();
         rows.filter_map(|(key, row)| Some((*key, row.rounds.as_ref()?))).collect()
@@ -239,7 +239,7 @@ impl Summary {
         table.trim_fmt()
     }
 
-    /// The same for docs/performance.md; the settings of each row stay in the JSON.
+    /// The table as Markdown for docs/performance.md. Each row's settings are only in the JSON.
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(one["ratio_range"], serde_json::json!([2.0, 3.0]));
         assert_eq!(one["settings"]["in_flight"], 256);
         assert!(one["settings"].get("kills").is_none(), "{one}");
-        assert!(one.get("rounds").is_none(), "they are kept apart");
+        assert!(one.get("rounds").is_none(), "rounds are stored separately");
     }
 
     #[test]
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_says_what_was_compared_and_under_which_settings() {
+    fn table_shows_the_comparison_and_its_settings() {
         let rows = KEYS.map(|key| match key {
             "leader_kill_read_gap_max_s" => (key, Row::unpaired(0.02, Unit::Seconds, Settings::default())),
             _ => (key, row()),

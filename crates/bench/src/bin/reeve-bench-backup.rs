@@ -1,4 +1,4 @@
-//! Measures a backup beside `pg_dump -Fc`, a restore beside `pg_restore`, and the pause of a swap beside a switchover's.
+//! Compares a backup with `pg_dump -Fc`, a restore with `pg_restore`, and the pause of a swap with a switchover's.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -199,7 +199,7 @@ async fn finish(fleet: &Fleet, operation: Option<Operation>) -> Result<()> {
     Ok(())
 }
 
-/// Through a pipe, because `pg_dump` has zstd only since PostgreSQL 16.
+/// Compresses through a pipe, because `pg_dump` supports zstd only since PostgreSQL 16.
 async fn dump_with_zstd(postgres: &Postgres, database: &str, file: &str) -> Result<()> {
     let script = r#"pg_dump -Fc -Z0 -U ctl_agent -h "$1" -p "$2" "$3" | zstd -qf -o "$4" && sync "$4""#;
     let mut command = Command::new("bash");
@@ -217,7 +217,7 @@ async fn run(postgres: &Postgres, program: &str, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Times the work after a checkpoint, so that it does not pay for the work before it.
+/// Times the work after a checkpoint, so that it does not include flushing earlier writes.
 async fn seconds(postgres: &Postgres, work: impl Future<Output = Result<()>>) -> Result<f64> {
     postgres.ask("postgres", "CHECKPOINT").await?;
     let began = Instant::now();

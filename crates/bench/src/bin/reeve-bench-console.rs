@@ -1,6 +1,6 @@
 //! `make bench-console`: times the console's list of tenants on two nodes, one with 100 tenants and one with many.
 //!
-//! The two are asked in turns, so both see the same machine. Each request opens its own connection.
+//! Requests alternate between the two, so that both see the same machine load. Each request opens its own connection.
 
 #[path = "reeve-bench/tenant_copies.rs"]
 mod tenant_copies;
@@ -15,7 +15,7 @@ use reeve_local::{Binaries, Fleet, fake_agent, registry_program, tenants};
 const FEW: usize = 100;
 const GROUPS: usize = 4;
 const REGION: &str = "vn";
-/// What is timed. The first is the list page itself. The last finds one tenant among many similar ones.
+/// The timed pages. The first is the plain list. The last finds one tenant among many similar ones.
 const PAGES: [&str; 5] = [
     "/tenants",
     "/tenants?sort=newest",
@@ -37,7 +37,7 @@ struct Args {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // A second installation is refused and changes nothing.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let args = Args::parse();
     let (few, many) = (fleet(FEW).await?, fleet(args.tenants as usize).await?);

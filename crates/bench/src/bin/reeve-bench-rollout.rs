@@ -1,5 +1,5 @@
-//! Measures a rollout beside a loop of `psql` over the same databases, a rollout that has nothing to do, and a new
-//! tenant with a long history beside `createdb` and `psql`.
+//! Measures three things: a rollout, compared with a loop of `psql` over the same databases; a rollout that has nothing
+//! to do; and creating a tenant with a long migration history, compared with `createdb` and `psql`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -43,7 +43,7 @@ async fn main() -> Result<()> {
     measure_new_tenant(args.history_files.into()).await
 }
 
-/// One `psql` runs all the files, each in a transaction, which is the least that a migration tool has to do.
+/// The baseline is one `psql` that runs each file in a transaction, which is the least a migration tool must do.
 async fn measure_new_tenant(files: usize) -> Result<()> {
     let (dir, scripts) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let mut all = String::new();
@@ -75,7 +75,7 @@ async fn measure_new_tenant(files: usize) -> Result<()> {
         let (ours, theirs) =
             (postgres.ask(&tenant, relations).await?, postgres.ask(&database, relations).await?);
         ensure!(ours == theirs, "the tenant has {ours} relations, and psql made {theirs}");
-        // It would be an isolation finding, and keep the next tenant out.
+        // The isolation check would report this database, and block the next tenant.
         postgres.ask("postgres", &format!("DROP DATABASE {database}")).await?;
     }
     let (ours, peer) = (median_seconds(tenants), median_seconds(peers));

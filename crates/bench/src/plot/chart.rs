@@ -9,7 +9,7 @@ use super::results::ValueWithRange;
 
 const SIZE: (u32, u32) = (820, 460);
 const FONT: &str = "sans-serif";
-/// As a share of one category's width.
+/// The width of a bar, as a fraction of one category's width.
 pub(super) const BAR_WIDTH: f64 = 0.32;
 
 pub(super) struct Chart {

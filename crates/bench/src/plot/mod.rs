@@ -12,15 +12,15 @@ use anyhow::Result;
 use self::chart::Chart;
 pub use self::results::StoredResults;
 
-/// One picture, or what it lacks.
+/// A plot, or the reason why it could not be drawn.
 pub struct Plot {
-    /// Of its file, without the ending.
+    /// The file name without its extension.
     pub name: &'static str,
     pub title: &'static str,
     pub drawn: Result<String>,
 }
 
-/// Every picture there can be, in the order of the page that shows them.
+/// All plots, in the order of the page that shows them.
 pub fn all(seen: &StoredResults) -> [Plot; 5] {
     let plot = |name, title, chart: fn(&StoredResults) -> Result<Chart>| Plot {
         name,
@@ -48,7 +48,7 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
     ]
 }
 
-/// How docs/performance.md shows those that were drawn.
+/// The Markdown for docs/performance.md that embeds the drawn plots.
 pub fn markdown(plots: &[Plot]) -> String {
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok());
     drawn.map(|plot| format!("![{}](benchmarks/{}.svg)\n\n", plot.title, plot.name)).collect()

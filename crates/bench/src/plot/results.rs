@@ -7,14 +7,14 @@ use serde::Deserialize;
 
 use crate::pairing::Rounds;
 
-/// What is known of one run.
+/// The stored results of one run.
 #[derive(Debug)]
 pub struct StoredResults {
     rows: BTreeMap<String, StoredRow>,
     rounds: BTreeMap<String, Rounds>,
 }
 
-/// Of a row, what a picture shows.
+/// The fields of a row that plots use.
 #[derive(Debug, Deserialize)]
 pub(super) struct StoredRow {
     pub ours: f64,
@@ -32,11 +32,11 @@ pub(super) struct RunSettings {
     rounds: Option<usize>,
     seconds: Option<u64>,
     kills: Option<usize>,
-    /// Of ours, and of the peer's.
+    /// The fixed rates of Reeve and of the peer.
     pub rates: Option<[u32; 2]>,
 }
 
-/// A value of either side, and what its rounds lay between, as far as they were kept.
+/// One system's value, and its range over the rounds if those were stored.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct ValueWithRange {
     pub value: f64,
@@ -44,7 +44,7 @@ pub(super) struct ValueWithRange {
 }
 
 impl StoredResults {
-    /// Reads a summary, and the rounds beside it; a summary from before they were kept has none.
+    /// Parses a summary and its rounds. Older summaries have no rounds.
     pub fn parse(summary: &str, rounds: Option<&str>) -> Result<StoredResults> {
         Ok(StoredResults {
             rows: serde_json::from_str(summary).context("reading the summary")?,
@@ -63,7 +63,7 @@ impl StoredResults {
         self.rounds.get(key).with_context(|| format!("the rounds of {key} are missing"))
     }
 
-    /// Ours, and the peer's.
+    /// A row's values for Reeve and for the peer.
     pub(super) fn sides(&self, key: &str) -> Result<[ValueWithRange; 2]> {
         let row = self.row(key)?;
         let peer = row.peer.with_context(|| format!("{key} has no peer"))?;
@@ -77,14 +77,14 @@ impl StoredResults {
 }
 
 impl ValueWithRange {
-    /// Everything that must fit into the picture.
+    /// The value and the ends of its range, all of which the axis must cover.
     pub fn all(self) -> impl Iterator<Item = f64> {
         [self.value].into_iter().chain(self.range.into_iter().flatten())
     }
 }
 
 impl RunSettings {
-    /// A line that stands under a title.
+    /// The settings as a plot's subtitle.
     pub fn line(&self) -> String {
         let parts = [
             self.quick.then(|| "SMOKE TEST, NOT A VALID MEASUREMENT".to_owned()),
@@ -98,7 +98,7 @@ impl RunSettings {
     }
 }
 
-/// The least and the greatest.
+/// The minimum and the maximum.
 fn range(values: &[f64]) -> Option<[f64; 2]> {
     let least = values.iter().copied().min_by(f64::total_cmp)?;
     let greatest = values.iter().copied().max_by(f64::total_cmp)?;
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn error_names_the_missing_row() {
         let seen = StoredResults::parse(SUMMARY, None).unwrap();
         let missing = seen.sides("write_16_vs_etcd").unwrap_err().to_string();
         assert_eq!(missing, "the row write_16_vs_etcd is missing");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smoke_test_says_so_first() {
+    fn subtitle_of_a_smoke_test_starts_with_a_warning() {
         let seen = StoredResults::parse(SUMMARY, None).unwrap();
         let line = |key: &str| seen.row(key).unwrap().settings.line();
         let quick = line("write_1_vs_etcd");

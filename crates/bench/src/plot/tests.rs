@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::*;
 use crate::summary::KEYS;
 
-/// A run whose rows all hold the same, but for these.
+/// A run that has every row except `without`, all with the same values.
 fn seen(without: &str) -> StoredResults {
     let settings = json!({"commit": "abc", "etcd": "3.4.23", "cores": 2, "nodes": 3, "quick": false, "rounds": 2,
         "seconds": 5, "kills": 20, "rates": [700, 350]});
@@ -21,7 +21,7 @@ fn seen(without: &str) -> StoredResults {
 }
 
 #[test]
-fn a_whole_run_gives_every_picture_and_each_says_what_it_is() {
+fn full_run_gives_every_plot_with_its_title_and_settings() {
     let plots = all(&seen("nothing"));
     for plot in &plots {
         let svg = plot.drawn.as_ref().unwrap();
@@ -37,7 +37,7 @@ fn a_whole_run_gives_every_picture_and_each_says_what_it_is() {
 }
 
 #[test]
-fn axes_say_their_units_and_where_they_begin() {
+fn axes_name_their_units_and_scale() {
     let drawn = all(&seen("nothing")).map(|plot| plot.drawn.unwrap());
     let wanted = [
         "calls per second",
@@ -55,7 +55,7 @@ fn axes_say_their_units_and_where_they_begin() {
 }
 
 #[test]
-fn a_picture_that_lacks_a_row_is_left_out_and_says_which() {
+fn plot_with_a_missing_row_is_skipped_and_names_the_row() {
     let plots = all(&seen("write_64_p99_ms"));
     let without: Vec<_> = plots.iter().filter(|plot| plot.drawn.is_err()).collect();
     let message = without[0].drawn.as_ref().unwrap_err().to_string();
@@ -65,7 +65,7 @@ fn a_picture_that_lacks_a_row_is_left_out_and_says_which() {
 }
 
 #[test]
-fn a_summary_without_rounds_gives_what_needs_none() {
+fn partial_summary_without_rounds_names_what_each_plot_lacks() {
     let rows = r#"{"write_1_vs_etcd": {"ours": 1, "peer": 1, "settings":
         {"commit": "", "etcd": "", "cores": 1, "nodes": 3, "quick": true}}}"#;
     let plots = all(&StoredResults::parse(rows, None).unwrap());

@@ -1,14 +1,14 @@
-//! Attributes a sample to a component: that of the innermost frame which belongs to one.
+//! Attributes each sample to the component of its innermost known frame.
 //!
-//! What serves everybody (`core`, `std`, collections, futures) has no room of its own: its caller's counts. Copying,
-//! allocating and the kernel have, because what can be done about them is the same whoever asks.
+//! General-purpose code (`core`, `std`, collections, futures) counts towards its caller. Copying, allocation and the
+//! kernel are separate components, because they are optimized in the same way whatever the caller.
 
 use super::fold::of_kernel;
 
-/// Where nobody that is known is on the stack.
+/// The component of a stack without any known frame.
 pub(super) const ELSEWHERE: &str = "other";
 
-/// Crates and modules, and the room that they are.
+/// Each component with its crates and modules.
 const MODULES: [(&str, &[&str]); 17] = [
     ("`reeve_consensus`", &["reeve_consensus"]),
     ("`reeve_registry::api`", &["reeve_registry::api"]),
@@ -50,7 +50,7 @@ const MODULES: [(&str, &[&str]); 17] = [
     ("memory allocation", &["mimalloc", "libmimalloc_sys"]),
 ];
 
-/// How symbols begin that are no paths.
+/// Components that are matched by symbol prefix, for symbols that are not Rust paths.
 const SYMBOLS: [(&str, &[&str]); 4] = [
     (
         "memory allocation",
@@ -82,7 +82,7 @@ const SYMBOLS: [(&str, &[&str]); 4] = [
     ("clock", &["__vdso_", "[vdso]", "clock_gettime", "__clock_gettime"]),
 ];
 
-/// What the kernel does, by what a frame's name holds.
+/// Kernel components, with the name fragments that identify them.
 const KERNEL: [(&str, &[&str]); 4] = [
     (
         "kernel: disk",
@@ -94,7 +94,7 @@ const KERNEL: [(&str, &[&str]); 4] = [
 ];
 const KERNEL_REST: &str = "kernel: other";
 
-/// The room of a stack whose innermost call stands last.
+/// The component of a stack. `frames` ends with the innermost call.
 pub(super) fn component_of(frames: &[&str]) -> &'static str {
     if frames.last().is_some_and(|frame| of_kernel(frame).is_some()) {
         return of_kernels(frames);
@@ -103,7 +103,7 @@ pub(super) fn component_of(frames: &[&str]) -> &'static str {
     known.unwrap_or(ELSEWHERE)
 }
 
-/// The outermost call that tells: a send that wakes somebody was a send.
+/// Classifies a kernel stack by its outermost known frame, so that a send that wakes a thread counts as a send.
 fn of_kernels(frames: &[&str]) -> &'static str {
     let names = frames.iter().filter_map(|frame| of_kernel(frame));
     let classify = |name: &str| KERNEL.iter().find(|(_, words)| words.iter().any(|word| says(name, word)));
@@ -111,7 +111,7 @@ fn of_kernels(frames: &[&str]) -> &'static str {
     found.next().map_or(KERNEL_REST, |(component, _)| component)
 }
 
-/// Whether a name has a part that begins so.
+/// Whether `word` occurs at the start of `name` or after an underscore.
 fn says(name: &str, word: &str) -> bool {
     let mut matches = name.match_indices(word);
     matches.any(|(at, _)| at == 0 || name.as_bytes()[at - 1] == b'_')
@@ -131,7 +131,7 @@ fn of_frame(frame: &str) -> Option<&'static str> {
     known.map(|(component, _)| *component)
 }
 
-/// The path that a function belongs to: of `<T as Trait>::f` that of T, of dropping a T that of T.
+/// The path that a function belongs to. For `<T as Trait>::f` and for dropping a `T`, it is the path of `T`.
 fn owner(frame: &str) -> &str {
     let dropped = ["core::ptr::drop_in_place<", "core::ptr::drop_glue::<"];
     let inner = dropped.iter().find_map(|start| frame.strip_prefix(start));
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_innermost_call_that_has_a_room_counts() {
+    fn innermost_known_frame_decides_the_component() {
         for (frames, wanted) in [
             (&["reeve_registry::api::run", "reeve_domain::apply", "core::slice::sort"][..], "`reeve_domain`"),
             (
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_room_is_a_whole_word() {
+    fn module_names_match_only_as_whole_words() {
         assert_eq!(of_frame("h2o::run"), None);
         assert_eq!(of_frame("tokio_other::run"), None);
         assert_eq!(of_frame("<&mut tokio::net::TcpStream as Read>::poll"), Some("`tokio`"));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_told_by_what_it_was_asked_for() {
+    fn kernel_stack_is_classified_by_its_outermost_known_frame() {
         for (frames, wanted) in [
             (&["raft_log::sync", "ext4_sync_file_[k]", "schedule_[k]"][..], "kernel: disk"),
             (&["h2::flush", "tcp_sendmsg_[k]", "memcpy_[k]"], "kernel: network"),

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use inferno::collapse::Collapse;
 use inferno::collapse::perf::{Folder, Options};
 
-/// Marks a frame of the kernel.
+/// The suffix of a kernel frame.
 const KERNEL: &str = "_[k]";
 
 /// All stacks of one recording, each with how often it was seen.
@@ -12,7 +12,7 @@ pub struct Stacks {
     folded: String,
 }
 
-/// One of them.
+/// One stack and its sample count.
 pub(super) struct Stack<'a> {
     pub thread: &'a str,
     /// From the outermost call to the innermost.
@@ -33,7 +33,7 @@ impl Stacks {
         Ok(Stacks { folded })
     }
 
-    /// A line each: `thread;outermost;…;innermost count`.
+    /// One line for each stack: `thread;outermost;…;innermost count`.
     pub fn folded(&self) -> &str {
         &self.folded
     }
@@ -51,12 +51,12 @@ impl Stacks {
     }
 }
 
-/// The name of a kernel's frame without its mark.
+/// The name of a kernel frame without its suffix; `None` for other frames.
 pub(super) fn of_kernel(frame: &str) -> Option<&str> {
     frame.strip_suffix(KERNEL)
 }
 
-/// perf knows the older of Rust's two ways to write a symbol, not the newer.
+/// Demangles Rust's v0 symbols. perf understands only the legacy scheme.
 fn demangled(line: &str) -> String {
     if !line.contains(";_R") {
         return line.to_owned();
@@ -99,7 +99,7 @@ archive  100/102   12.000005: cycles:
 ";
 
     #[test]
-    fn the_same_stack_is_counted_whatever_the_place_in_its_functions() {
+    fn stacks_that_differ_only_in_offsets_are_merged() {
         let stacks = Stacks::of_perf(SCRIPT.as_bytes()).unwrap();
         assert_eq!(stacks.count(), 3);
         let all: Vec<_> = stacks.all().collect();
@@ -110,7 +110,7 @@ archive  100/102   12.000005: cycles:
     }
 
     #[test]
-    fn a_recording_of_nothing_is_an_error() {
+    fn empty_recording_is_an_error() {
         assert!(Stacks::of_perf(b"").is_err());
     }
 }

@@ -7,9 +7,9 @@ mod shares;
 pub use self::fold::Stacks;
 pub use self::shares::markdown;
 
-/// What was recorded of the nodes under one load.
+/// The nodes' CPU profile under one load.
 pub struct Profile {
-    /// As a column of the table.
+    /// The load's name, used as a column heading.
     pub load: &'static str,
     pub stacks: Stacks,
 }

@@ -6,10 +6,10 @@ use super::Profile;
 use super::components::{ELSEWHERE, component_of};
 use super::fold::{Stack, Stacks};
 
-/// Less than this of every load is told with what is elsewhere.
+/// A row below this percentage in every load is merged into "other".
 const PERCENT_MIN: f64 = 0.5;
 
-/// Two tables, by room and by thread.
+/// Two tables, by component and by thread.
 pub fn markdown(profiles: &[Profile]) -> String {
     let by_component = table("Component", profiles, |stack| component_of(&stack.frames).to_owned());
     let threads = table("Thread", profiles, |stack| format!("`{}`", crew(stack.thread)));
@@ -27,7 +27,7 @@ fn table(head: &str, profiles: &[Profile], of: impl Fn(&Stack) -> String) -> Str
     text
 }
 
-/// Threads of one kind are numbered: `sled-io-3` is one of `sled-io`.
+/// A thread's name without its number: `sled-io-3` becomes `sled-io`.
 fn crew(thread: &str) -> &str {
     match thread.rsplit_once('-') {
         Some((crew, number)) if !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()) => crew,
@@ -35,7 +35,7 @@ fn crew(thread: &str) -> &str {
     }
 }
 
-/// Of all samples of one load.
+/// The percentage of one load's samples in each group that `of` assigns.
 fn percents(stacks: &Stacks, of: impl Fn(&Stack) -> String) -> BTreeMap<String, f64> {
     let all = stacks.count() as f64;
     let mut shares = BTreeMap::new();
@@ -45,7 +45,7 @@ fn percents(stacks: &Stacks, of: impl Fn(&Stack) -> String) -> BTreeMap<String, 
     shares
 }
 
-/// The greatest share in any load comes first; what is small everywhere, and what has no name, comes last as one.
+/// Sorts the rows by their largest share in any load. Small and unclassified rows are merged into a last row.
 fn rows(columns: &[BTreeMap<String, f64>]) -> Vec<(String, Vec<f64>)> {
     let mut rows = BTreeMap::new();
     for (nth, column) in columns.iter().enumerate() {
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_of_each_load_and_what_is_small_is_told_together() {
+    fn shares_are_per_load_and_small_ones_are_merged() {
         let profile = |load, folded| Profile { load, stacks: Stacks::of_folded(folded) };
         let text = markdown(&[
             profile(

@@ -67,16 +67,16 @@ enum Fault {
     Switchover,
 }
 
-/// Each fault, its name, and the most that Reeve's median gap should be, as a multiple of Patroni's.
+/// Each fault, its name, and the target for Reeve's median gap as a multiple of Patroni's.
 const FAULTS: [(Fault, &str, f64); 4] = [
     (Fault::HostLost, "Host lost", 0.2),
     (Fault::HostLostShortLease, "Host lost, 1 s lease", 0.1),
     (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
     (Fault::Switchover, "Planned switchover", 0.25),
 ];
-/// The most that a gap in the grown group should be, as a multiple of the one before.
+/// The target for a gap in the grown group, as a multiple of the gap before it grew.
 const GROWN_AIM: f64 = 1.5;
-/// The same for a gap with a distant registry.
+/// The target for a gap with a distant registry, as a multiple of the gap without the delay.
 const DISTANT_AIM: f64 = 2.0;
 
 /// One fault, its name, and Reeve's gaps.
@@ -127,7 +127,7 @@ async fn with_reeve(
     measured.and(stopped)
 }
 
-/// Runs two spinning threads for each core beside a writer.
+/// Runs a writer while two threads per core spin.
 async fn saturate(reeve: &Reeve, minutes: u64) -> Result<()> {
     if minutes == 0 {
         return Ok(());
@@ -231,7 +231,7 @@ fn row(name: &str, gaps: &[f64], baseline: &[f64], aim: f64) -> Result<[String; 
 async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
     let old = cluster.wait_healthy().await?;
     let writer = Writer::start(cluster.logins(), old).await?;
-    // Keeps the trials from meeting the systems' timers at the same phase each time.
+    // A random delay, so that the trials do not always hit the systems' timers in the same phase.
     tokio::time::sleep(Duration::from_millis(rand::random_range(0..1_000))).await;
     let injected = writer.elapsed();
     cluster.inject(fault, old).await?;
@@ -245,7 +245,7 @@ async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
     Ok(gap.as_secs_f64())
 }
 
-/// The median, and a cell of the table.
+/// Returns the median, and a table cell for these gaps.
 fn summarize(gaps: &[f64]) -> Result<(f64, String)> {
     let [Some(least), Some(median), Some(most)] = [0.0, 0.5, 1.0].map(|part| gap::quantile(gaps, part))
     else {

@@ -32,7 +32,7 @@ pub struct Patroni {
 
 struct Member {
     name: String,
-    /// The working folder of Patroni, and above that of its PostgreSQL.
+    /// Patroni's working folder, which contains that of its PostgreSQL.
     dir: PathBuf,
     port: u16,
     api: String,
@@ -107,7 +107,7 @@ impl Patroni {
             "bootstrap": {
                 "initdb": ["data-checksums", { "encoding": "UTF8" }, { "locale": "C" }],
                 "dcs": {
-                    // Patroni raises anything lower to these.
+                    // These are the minimum values; Patroni raises lower ones.
                     "ttl": 20,
                     "loop_wait": 1,
                     "retry_timeout": 3,
@@ -176,7 +176,7 @@ impl Patroni {
             index.with_context(|| format!("no {role}: {cluster}"))
         };
         let (primary, synchronous) = (index_of("leader")?, index_of("sync_standby")?);
-        // What etcd says of a member that has just failed is out of date, so the primary is asked too.
+        // etcd's entry for a member that has just failed is out of date, so ask the primary too.
         let status: Value = serde_json::from_str(&http::get(&self.members[primary].api, "/primary").await?)?;
         let streaming = |members: &[Value]| members.iter().filter(|one| one["state"] == "streaming").count();
         let counts = [streaming(listed), status["replication"].as_array().map_or(0, |all| streaming(all))];
@@ -236,7 +236,7 @@ impl Cluster for Patroni {
             Ok(processes(&member.dir).is_empty().then_some(()))
         })
         .await?;
-        // A reboot would have freed the pid that these files name.
+        // Remove the pid files, as their process ids would be free after a real reboot.
         fs::remove_file(member.dir.join("data/postmaster.pid"))?;
         fs::remove_file(member.dir.join(format!(".s.PGSQL.{}.lock", member.port)))?;
         self.start_member(member)
@@ -252,7 +252,7 @@ impl Drop for Patroni {
     }
 }
 
-/// The processes that work in a member's private folder.
+/// The processes whose working directory is in a member's folder.
 fn processes(dir: &Path) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let inside =
@@ -260,7 +260,7 @@ fn processes(dir: &Path) -> Vec<Pid> {
     inside.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
-/// Stops them all, also those that are forked meanwhile.
+/// Stops all of those processes with SIGSTOP, including those that are forked meanwhile.
 fn freeze(dir: &Path) -> Vec<Pid> {
     let mut frozen = Vec::new();
     loop {

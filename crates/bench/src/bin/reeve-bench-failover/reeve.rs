@@ -63,7 +63,7 @@ impl Reeve {
         }
     }
 
-    /// 1 s, or the default.
+    /// Sets the group's lease to 1 s or to the default.
     pub async fn choose_lease(&self, is_short: bool) -> Result<()> {
         let length = Duration::from_secs(if is_short { 1 } else { 3 });
         self.manage(Action::SetLease(length.try_into()?)).await
@@ -88,7 +88,7 @@ impl Reeve {
         Ok(program)
     }
 
-    /// Each election raises it by one.
+    /// The group's epoch, which each election increments.
     pub async fn epoch(&self) -> Result<u64> {
         Ok(self.fleet.replication(GROUP).await?.epoch)
     }

@@ -23,7 +23,7 @@ const ROWS_AROUND: usize = 100;
 struct Row {
     id: i64,
     member: usize,
-    /// When its session began, and when it was acknowledged, since the writer's start.
+    /// When the row's session began, relative to the writer's start. The next field is when the row was acknowledged.
     connected: Duration,
     acknowledged: Duration,
 }
@@ -83,7 +83,7 @@ impl Writer {
     }
 }
 
-/// Returns when the session fails. A standby's refusal does not end it.
+/// Writes until the session fails. A standby's read-only error does not end it.
 async fn write(
     member: usize,
     login: &PgConnectOptions,

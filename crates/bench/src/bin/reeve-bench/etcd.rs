@@ -18,12 +18,12 @@ use tempfile::TempDir;
 use crate::plan::NODES;
 use crate::registry::Registry;
 
-/// The name that its certificates carry; nobody but us reads it.
+/// The trust domain in etcd's certificates. Only this benchmark checks it.
 const TRUST: &str = "etcd";
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What it calls itself: `3.4.23`.
+/// etcd's version, such as `3.4.23`.
 pub fn version(program: &Path) -> Result<String> {
     let output = command(program).arg("--version").output();
     let output = output
@@ -36,11 +36,11 @@ pub fn version(program: &Path) -> Result<String> {
 pub struct Etcd {
     members: Vec<Member>,
     connector: Connector,
-    /// One for each tenant of ours, with what a resolve brings.
+    /// One key for each of Reeve's tenants. Its value is a resolve response.
     pub keys: Vec<String>,
-    /// What a change of ours sends.
+    /// The value to write, which is one of Reeve's update requests.
     pub change: Vec<u8>,
-    // Dropped last: the members live in it.
+    // Dropped last, because it holds the members' data.
     _dir: TempDir,
 }
 
@@ -53,7 +53,7 @@ struct Member {
 }
 
 impl Etcd {
-    /// Starts it, and puts under as many keys as there are tenants the bytes that a resolve brings.
+    /// Starts etcd, and stores a resolve response under one key for each tenant.
     pub async fn start(program: &Path, registry: &Registry) -> Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("reeve-bench-etcd-").tempdir()?;
         let credentials = certify(dir.path())?;
@@ -86,7 +86,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// So many clients, each with a connection of its own, dealt out over the nodes; the leader comes last.
+    /// Creates `count` clients with one connection each, assigned to the nodes in round-robin order, leader last.
     pub async fn clients(&self, count: usize) -> Result<Vec<Client>> {
         let leader = self.leader().await?;
         let mut addresses: Vec<_> = self.members.iter().map(|member| &member.address).collect();
@@ -98,7 +98,7 @@ impl Etcd {
         Ok(clients)
     }
 
-    /// Its processes.
+    /// The members' process ids.
     pub fn pids(&self) -> Vec<i32> {
         let running =
             |member: &Member| member.child.lock().as_ref().and_then(|child| child.id().try_into().ok());
@@ -119,7 +119,7 @@ impl Etcd {
         Ok(Client::from_channel(etcd_client::Channel::Tonic(channel), None).await?)
     }
 
-    /// Which member leads.
+    /// The index of the leader.
     async fn leader(&self) -> Result<usize> {
         until("an etcd leader", READY_TIMEOUT, async || {
             for (i, member) in self.members.iter().enumerate() {
@@ -132,7 +132,7 @@ impl Etcd {
         .await
     }
 
-    /// Until every node answers and knows a leader.
+    /// Waits until every node answers and knows a leader.
     pub async fn wait_whole(&self) -> Result<()> {
         until("every etcd node", READY_TIMEOUT, async || {
             for member in &self.members {
@@ -145,7 +145,7 @@ impl Etcd {
         .await
     }
 
-    /// A member's own id, and whom it follows.
+    /// A member's own id and its leader's id.
     async fn opinion(&self, member: &Member) -> Result<(u64, u64)> {
         let mut client = self.dial(&member.address).await?;
         let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await??;
@@ -153,7 +153,7 @@ impl Etcd {
         Ok((own, status.leader()))
     }
 
-    /// SIGKILL for the leader; how to start it again.
+    /// Kills the leader with SIGKILL, and returns its index for `restart`.
     pub async fn kill_leader(&self) -> Result<usize> {
         let leader = self.leader().await?;
         self.members[leader].kill()?;
@@ -183,7 +183,7 @@ impl Member {
         Ok(())
     }
 
-    /// An error with the end of its log when it has died.
+    /// Fails with the end of its log if it has exited.
     fn ensure_running(&self) -> Result<()> {
         let mut child = self.child.lock();
         let ended = child.as_mut().and_then(|child| child.try_wait().ok().flatten());
@@ -198,12 +198,12 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It is gone already, or nobody could do more about it.
+        // A failure cannot be handled during a drop.
         let _ = self.kill();
     }
 }
 
-/// Reads one key after the other.
+/// Runs the load with reads of the keys in round-robin order.
 pub async fn get(clients: &[Client], keys: &[String], serializable: bool, load: &Load) -> Tally {
     drive(load, |worker| {
         let (client, keys) = (kv(clients, worker), keys.to_vec());
@@ -220,7 +220,7 @@ pub async fn get(clients: &[Client], keys: &[String], serializable: bool, load: 
     .await
 }
 
-/// Writes one key after the other.
+/// Runs the load with writes of the keys in round-robin order.
 pub async fn put(clients: &[Client], etcd: &Etcd, load: &Load) -> Tally {
     drive(load, |worker| {
         let (client, keys, value) = (kv(clients, worker), changed(&etcd.keys), etcd.change.clone());
@@ -236,7 +236,7 @@ pub async fn put(clients: &[Client], etcd: &Etcd, load: &Load) -> Tally {
     .await
 }
 
-/// The keys that changes go to; what is read stays as it is.
+/// The keys to write. They differ from the keys that are read, so that those keep their values.
 pub fn changed(keys: &[String]) -> Vec<String> {
     keys.iter().map(|key| format!("changed/{key}")).collect()
 }
@@ -245,7 +245,7 @@ fn kv(clients: &[Client], worker: usize) -> KvClient {
     clients[worker % clients.len()].kv_client()
 }
 
-/// What a failed call is counted under.
+/// The key under which a failed call is counted.
 pub fn reason_of(error: &etcd_client::Error) -> String {
     match error {
         etcd_client::Error::GRpcStatus(status) => format!("{:?}", status.code()),
@@ -256,7 +256,7 @@ pub fn reason_of(error: &etcd_client::Error) -> String {
 fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     if cfg!(target_arch = "aarch64") {
-        // 3.4 wants to be asked for it by name there.
+        // etcd 3.4 runs on arm64 only with this variable.
         command.env("ETCD_UNSUPPORTED_ARCH", "arm64");
     }
     command
@@ -288,7 +288,7 @@ fn arguments(dir: &Path, number: usize, client: &str, peer: &str, cluster: &str)
     settings.iter().map(|(name, value)| format!("--{name}={value}")).collect()
 }
 
-/// A CA, a certificate for each member, and one for us.
+/// Creates a CA, a certificate for each member, and a client certificate.
 fn certify(dir: &Path) -> Result<Credentials> {
     let now = SystemTime::now();
     let root = ca::root(TRUST, now)?;

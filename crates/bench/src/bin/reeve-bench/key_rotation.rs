@@ -19,7 +19,7 @@ use crate::scale::{self, GROUP_MAX, OnboardingTimes};
 use crate::tenant_copies::domain;
 
 const RESOLVES_PER_SECOND: u32 = 2_000;
-/// As often as `reeve key rotate` asks.
+/// The same polling interval as `reeve key rotate`.
 const POLL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(600);
 

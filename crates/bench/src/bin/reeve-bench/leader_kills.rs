@@ -1,7 +1,7 @@
 //! Kills the leader repeatedly and measures how long no call is acknowledged.
 //!
-//! A call begins at each node every 10 ms, whatever became of those before it, so that the first moment in
-//! which a node serves again is seen, and no client's patience is measured instead.
+//! A call starts on each node every 10 ms, without waiting for earlier calls. This detects the first moment at which a
+//! node serves again, instead of measuring a client's timeout.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,18 +29,18 @@ use crate::say;
 
 const EVERY: Duration = Duration::from_millis(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Calls go well for so long before, and again after.
+/// How long calls must succeed before a kill, and again after it.
 const CALM: Duration = Duration::from_secs(1);
 const BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// One principal's changes are remembered and bounded: each of them bears so many kills.
+/// The registry limits the request ids that it keeps per principal, so use a new writer after this many kills.
 const KILLS_PER_WRITER: usize = 10;
 
-/// How long each was silent.
+/// The longest gap of each kill, in seconds.
 #[derive(Default)]
 struct Gaps {
     ours: Vec<f64>,
     peer: Vec<f64>,
-    /// Of our reads.
+    /// The gaps in Reeve's reads.
     reads: Vec<f64>,
 }
 
@@ -55,7 +55,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         gaps.reads.push(reads.as_secs_f64());
     }
     let settings = Settings { connections: NODES, kills: Some(plan.kills), ..plan.settings() };
-    // The range is that of the trials; the ratio that of the quantiles.
+    // The range comes from the individual trials, and the ratio from the quantiles.
     let trials = Comparison::of(&gaps.ours, &gaps.peer)?;
     let row = |part| {
         let of = |gaps: &[f64]| quantile(gaps, part).context("no kill was timed");
@@ -91,7 +91,7 @@ async fn of_etcd(etcd: &Etcd) -> Result<Duration> {
     Ok(gap)
 }
 
-/// The gap of writes, and the longest that no survivor answered a read.
+/// Kills the registry's leader. Returns the longest gap in writes and the longest gap in reads.
 async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Duration)> {
     let (changes, claims) = (registry.changes.clone(), registry.claims.clone());
     let channels = registry.target_as(writer).await?.channels(NODES)?;
@@ -127,7 +127,7 @@ fn read_probe(channel: Channel, claims: Arc<[Claim]>) -> impl Fn(usize) -> Probe
 
 type ProbeFuture = std::pin::Pin<Box<dyn Future<Output = bool> + Send>>;
 
-/// Calls that begin by the clock, and when they were answered.
+/// Starts calls at a fixed rate, and records when they succeed.
 struct Probe {
     begun: Instant,
     answered: Arc<Mutex<Vec<Duration>>>,
@@ -148,7 +148,7 @@ impl Probe {
         probe
     }
 
-    /// Waits until answers have come for a while without a pause worth the name.
+    /// Waits until calls have succeeded for `CALM` without a significant gap.
     async fn back(&self) -> Result<()> {
         let from = self.begun.elapsed();
         until("calls to be answered again", BACK_TIMEOUT, async || {
@@ -162,7 +162,7 @@ impl Probe {
         .await
     }
 
-    /// Stops calling; the longest time without an answer.
+    /// Stops calling, and returns the longest time without a successful call.
     fn end(self) -> Result<Duration> {
         let answered = std::mem::take(&mut *self.answered.lock());
         longest(answered).context("no call was answered")
@@ -174,7 +174,7 @@ where
     C: Fn(usize) -> F,
     F: Future<Output = bool> + Send + 'static,
 {
-    // Calls still open when this ends are dropped with it.
+    // Dropping this cancels the calls that are still open.
     let mut open = JoinSet::new();
     let mut clock = tokio::time::interval(EVERY);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,8 +1,7 @@
 //! `make bench`: measures a registry and an etcd of three nodes each on this machine, in alternating rounds.
 //!
-//! `rounds`, `watchers` and `leader_kills` use both clusters. `scale`, `profile` and `pgo_training` each start a
-//! registry of
-//! their own.
+//! `rounds`, `watchers` and `leader_kills` use both clusters. `scale`, `profile` and `pgo_training` each start their
+//! own registry.
 
 mod etcd;
 mod key_rotation;
@@ -30,7 +29,8 @@ use self::etcd::Etcd;
 use self::plan::Plan;
 use self::registry::Registry;
 
-/// The load shares its cores with what it measures, and spent a sixth of its time in the system's allocator.
+/// The load generator shares its cores with the nodes. With the system allocator, it spends a sixth of its time
+/// allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -90,7 +90,7 @@ pub struct Args {
     to: Option<PathBuf>,
 }
 
-/// What is measured after the other.
+/// The parts of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
     /// Resolves and writes, closed-loop and at a fixed rate
@@ -119,7 +119,7 @@ impl Part {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // A second installation is refused and changes nothing.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let args = Args::parse();
     let ended = tokio::select! {
@@ -183,7 +183,7 @@ async fn run(args: &Args) -> Result<()> {
         let to = out.parent().unwrap_or(Path::new("."));
         let profiled = profile::run(&plan, &program, to, &args.call_graph).await;
         match (args.part, profiled) {
-            // What was measured before is whole without it.
+            // The other results are complete without the profile.
             (None, Err(why)) => say(&format!("PROFILING SKIPPED: {why:#}")),
             (_, profiled) => return profiled,
         }
@@ -191,7 +191,7 @@ async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A part never stands where a whole run does.
+/// The output path for one part, in a subfolder so that it cannot overwrite a full run's results.
 fn aside(out: &Path, part: Part) -> PathBuf {
     let dir = out.parent().unwrap_or(Path::new("."));
     let file = out.file_name().unwrap_or("summary.json".as_ref());
@@ -224,7 +224,7 @@ fn in_order(mut rows: Vec<(&'static str, Row)>) -> Vec<(&'static str, Row)> {
     rows
 }
 
-/// Prints it, and leaves it in a folder with its rounds and its plots.
+/// Prints a summary, and saves it with its rounds and plots.
 fn keep(summary: &Summary, out: &Path) -> Result<()> {
     let at = || format!("writing {}", out.display());
     let dir = out.parent().unwrap_or(Path::new("."));
@@ -237,7 +237,7 @@ fn keep(summary: &Summary, out: &Path) -> Result<()> {
     plot_files::run(out, dir)
 }
 
-/// Progress goes beside the results.
+/// Prints progress to stderr, separately from the results.
 fn say(what: &str) {
     eprintln!("bench: {what}");
 }

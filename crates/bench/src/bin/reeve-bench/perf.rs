@@ -10,12 +10,12 @@ use tokio::process::Command;
 
 use crate::say;
 
-/// Samples a second of each processor; odd, so that it keeps no step with anything by the clock.
+/// Samples per second and CPU. It is an odd number, so that sampling does not synchronize with periodic work.
 pub const FREQUENCY: u32 = 499;
-/// One line for each call of each sample. The name of the thread is `comm`.
+/// The fields that `perf script` prints. `comm` is the thread's name.
 const FIELDS: &str = "comm,pid,tid,time,event,ip,sym,dso";
 
-/// Copies of stacks are many: in memory they keep no node from its disk.
+/// Recordings are large, so keep them in memory, where they do not compete with the nodes for the disk.
 const MEMORY: &str = "/dev/shm";
 
 pub struct Perf {
@@ -24,7 +24,7 @@ pub struct Perf {
 }
 
 impl Perf {
-    /// Tries it out; an error says what it lacks.
+    /// Makes a test recording. The error explains why perf cannot be used.
     pub async fn find(call_graph: &str) -> Result<Perf> {
         let mut builder = tempfile::Builder::new();
         let dir = builder.prefix("reeve-bench-perf-");
@@ -36,18 +36,18 @@ impl Perf {
         Ok(perf)
     }
 
-    /// Records these processes for so long, and gives back their stacks as text.
+    /// Records these processes for `span`, and returns their stacks as text.
     pub async fn stacks(&self, pids: &[i32], span: Duration, name: &str) -> Result<Vec<u8>> {
         let pids: Vec<_> = pids.iter().map(i32::to_string).collect();
         let seconds = span.as_secs_f64().to_string();
         let args = ["-p", &pids.join(","), "--", "sleep", &seconds];
         self.record(&args, name).await?;
-        // Calls that were built into others stay hidden: to look each of them up takes minutes.
+        // Inlined functions are not shown, because resolving them takes minutes.
         let data = self.data(name);
         let mut script = Command::new("perf");
         script.args(["script", "--no-inline", "-F", FIELDS, "-i"]).arg(&data);
         let output = good(script, "perf script").await?;
-        // It is large, and everything that counts is in the text.
+        // The recording is large, and no longer needed.
         std::fs::remove_file(&data).with_context(|| format!("removing {}", data.display()))?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         for lost in stderr.lines().filter(|line| line.contains("lost")) {

@@ -13,16 +13,16 @@ use crate::plan::{CONNECTIONS, Plan, WATCHERS, watcher_connections};
 use crate::registry::Registry;
 use crate::say;
 
-/// One at a time takes other ways than many do.
+/// The numbers of concurrent writes. A single write takes different code paths than many do.
 const WRITING: [usize; 3] = [1, 16, 256];
-/// Of all tenants.
+/// How often all tenants are listed.
 const LISTINGS: usize = 100;
 
 pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
     say(&format!("trained: {} onboardings", plan.tenants));
     let channels = registry.target().await?.channels(CONNECTIONS)?;
-    // The yardstick, too: what is not trained is built to be small, and would flatter all that stands beside it.
+    // Train the baseline too: untrained code is optimized for size, and a slow baseline would inflate the ratios.
     report_phase("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
     for level in [Level::Bounded, Level::Linearizable] {
         let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;
@@ -45,7 +45,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     report_phase("changes delivered to watchers", &watched.from_ack)?;
     registry.restart_each().await?;
     say("trained: a restart of each node");
-    // A process writes its counts when it ends in order.
+    // A process writes its profile only on a graceful exit.
     registry.shutdown().await
 }
 

@@ -10,28 +10,30 @@ use reeve_load::watch;
 use crate::Args;
 
 pub const NODES: usize = 3;
-/// Two to each node: with either cluster one call in three meets the leader.
+/// Two connections to each node, so that in both clusters one call in three goes to the leader.
 pub const CONNECTIONS: usize = 6;
 /// Calls in flight while reading.
 pub const READING: usize = 256;
-/// Calls in flight while writing, one row each.
+/// The numbers of concurrent writes. Each gets its own row in the results.
 pub const WRITING: [usize; 5] = [1, 16, 64, 256, 1024];
 pub const WATCHERS: [usize; 2] = [1_000, 10_000];
 /// HTTP/2 servers allow 200 streams on a connection.
 const WATCHERS_PER_CONNECTION: usize = 84;
-/// Of what was reached closed, how much is asked for by the clock.
+/// The rate of an open-loop run, as a fraction of the closed-loop throughput.
 const OPEN_LOOP_PART: f64 = 0.7;
-/// Calls under way in an open run at most.
+/// The maximum number of concurrent calls in an open-loop run.
 pub const OPEN_LOOP_IN_FLIGHT: usize = 1_024;
-/// A registry remembers a million request ids for a day; the rest is for watchers and kills.
+/// The number of writes in all rounds. The registry keeps a million request ids for a day, and the watcher and kill
+/// measurements need the rest.
 const CHANGES_MAX: u64 = 900_000;
 
-/// Of one principal 100 000 are remembered.
+/// The registry keeps at most 100,000 request ids per principal.
 const PROFILED_CHANGES_MAX: u64 = 90_000;
 
-/// More take hours to come in, and their requests are soon more than a registry remembers.
+/// The most tenants that are created through the API. More would take hours, and exceed the request id limit.
 const ONBOARDED_MAX: usize = 200_000;
-/// The writes beside snapshots go on for as long again with each so many tenants: every node is to finish some.
+/// The write load during snapshots is extended for each multiple of this many tenants, so that every node completes
+/// several snapshots.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]
@@ -39,9 +41,9 @@ pub struct Plan {
     pub rounds: usize,
     pub kills: usize,
     pub tenants: usize,
-    /// Tenants of the part that is about many of them.
+    /// The number of tenants for `--part scale`.
     pub scale: usize,
-    /// Whether most of those are copies.
+    /// Whether most of those tenants are copied instead of created through the API.
     pub is_copied: bool,
     pub etcd_version: String,
     warm_up: Duration,
@@ -77,13 +79,13 @@ impl Plan {
         self.load(READING, None)
     }
 
-    /// The same cut into turns of a second, and how many they are.
+    /// The read load split into slices of one second, and the number of slices.
     pub fn reading_interleaved(&self) -> (Load, u64) {
         let slice = Load { warm_up: self.warm_up / 10, measured: Duration::from_secs(1), ..self.reading() };
         (slice, self.seconds)
     }
 
-    /// By the clock, at a part of what was reached without one.
+    /// An open-loop load at a fraction of the closed-loop throughput `reached`.
     pub fn open_loop(&self, reached: f64, calls_max: Option<u64>) -> Load {
         Load {
             rate: NonZeroU32::new(((reached * OPEN_LOOP_PART) as u32).max(1)),
@@ -91,7 +93,7 @@ impl Plan {
         }
     }
 
-    /// While snapshots are built.
+    /// The write load that runs while snapshots are built.
     pub fn scale_writing(&self) -> Load {
         let seconds = if self.quick { 12 } else { 30 };
         Load {
@@ -100,7 +102,7 @@ impl Plan {
         }
     }
 
-    /// How long a load goes before it is profiled, and for how long it is.
+    /// The warm-up time before profiling, and the duration of the profile.
     pub fn profiling(&self) -> (Duration, Duration) {
         (self.warm_up, Duration::from_secs(2 * self.seconds))
     }
@@ -109,7 +111,7 @@ impl Plan {
         Load { measured: self.profiling().1, ..self.load(READING, None) }
     }
 
-    /// As many as one principal's changes are remembered.
+    /// The profiled write load, limited to the request ids that the registry keeps for one principal.
     pub fn profiled_writing(&self) -> Load {
         Load { calls_max: Some(PROFILED_CHANGES_MAX), ..self.profiled_reading() }
     }
@@ -118,7 +120,7 @@ impl Plan {
         self.load(in_flight, Some(self.changes_max()))
     }
 
-    /// Of one measurement: those in flight, and one by the clock.
+    /// The write limit of one measurement. Each round has one for every entry of `WRITING`, and one in an open loop.
     pub fn changes_max(&self) -> u64 {
         CHANGES_MAX / (self.rounds * (WRITING.len() + 1)) as u64
     }
@@ -142,7 +144,7 @@ impl Plan {
         }
     }
 
-    /// What every row says of its circumstances.
+    /// The settings that every row records.
     pub fn settings(&self) -> Settings {
         Settings {
             reeve: env!("CARGO_PKG_VERSION").to_owned(),
@@ -159,7 +161,7 @@ impl Plan {
         }
     }
 
-    /// The same, of what was measured round by round.
+    /// The settings of a row that was measured in rounds.
     pub fn settings_of_rounds(&self, in_flight: usize) -> Settings {
         Settings {
             in_flight: Some(in_flight),
@@ -180,7 +182,7 @@ impl Plan {
     }
 }
 
-/// As many as carry so many streams, the same to each node.
+/// The number of connections for this many watchers, rounded up to the same number for each node.
 pub fn watcher_connections(watchers: usize) -> usize {
     watchers.div_ceil(WATCHERS_PER_CONNECTION).next_multiple_of(NODES)
 }

@@ -8,10 +8,10 @@ use reeve_bench::plot::{Plot, StoredResults, all, markdown};
 
 use crate::say;
 
-/// Beside a summary, what its rows were made of.
+/// The file in a summary's folder that holds each row's values per round.
 pub const ROUNDS: &str = "rounds.json";
 
-/// Draws what the summary has rows for, and says what it has none for. Of what is not drawn, no older picture stays.
+/// Draws each plot whose rows the summary has. For any other plot, it reports the reason and removes the old file.
 pub fn run(summary: &Path, to: &Path) -> Result<()> {
     let seen = read(summary)?;
     let at = || format!("writing plots to {}", to.display());
@@ -44,7 +44,7 @@ fn read(summary: &Path) -> Result<StoredResults> {
     StoredResults::parse(&text, rounds.as_deref())
 }
 
-/// What is not there is none, and no error.
+/// Maps a missing file to `None`.
 fn absent<T>(found: std::io::Result<T>) -> std::io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),

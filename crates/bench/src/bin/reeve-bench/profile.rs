@@ -13,7 +13,7 @@ use crate::plan::{CONNECTIONS, Plan, READING};
 use crate::registry::Registry;
 use crate::say;
 
-/// In the order in which they are put: a column of the table, and the end of a file's name.
+/// The profiled loads in order, each with its column heading and its file name suffix.
 const LOADS: [(Workload, &str, &str); 3] = [
     (Workload::Write, "write", "write"),
     (Workload::Resolve(resolve::Level::Bounded), "resolve, bounded", "resolve-bounded"),
@@ -28,7 +28,7 @@ enum Workload {
     Resolve(resolve::Level),
 }
 
-/// Writes the folded stacks and the table into this folder; where perf cannot record, that is said, and all else goes on.
+/// Writes the folded stacks and the table into this folder. If perf cannot record, it reports that and succeeds.
 pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Result<()> {
     let perf = match Perf::find(call_graph).await {
         Ok(perf) => perf,
@@ -55,7 +55,7 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
     Ok(())
 }
 
-/// perf gives up now and then on a busy machine, without a word; the load is put anew then.
+/// Records a load with retries, because perf sometimes fails silently on a busy machine.
 async fn recorded(
     perf: &Perf,
     plan: &Plan,
@@ -72,7 +72,7 @@ async fn recorded(
     once(perf, plan, registry, what, file, ATTEMPTS_MAX).await
 }
 
-/// The nodes' stacks, from when the load is warm until it ends.
+/// Records the nodes' stacks from the end of the warm-up to the end of the load.
 async fn once(
     perf: &Perf,
     plan: &Plan,
@@ -93,7 +93,7 @@ async fn once(
     tokio::task::spawn_blocking(move || Stacks::of_perf(&script)).await?
 }
 
-/// What one principal has changed is remembered, and bounded: each attempt has its own.
+/// Runs one load. Each attempt writes as a new principal, because request ids are limited per principal.
 async fn loaded(plan: &Plan, registry: &Registry, what: Workload, attempt: usize) -> Result<Tally> {
     Ok(match what {
         Workload::Write => {
@@ -114,7 +114,7 @@ fn circumstances(plan: &Plan) -> String {
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 
-/// How docs/performance.md shows it.
+/// The Markdown for docs/performance.md.
 fn page(profiles: &[Profile], plan: &Plan, call_graph: &str) -> String {
     let samples: Vec<_> = profiles.iter().map(|p| p.stacks.count().to_string()).collect();
     format!(

@@ -19,7 +19,7 @@ use toml::Table;
 use crate::plan::NODES;
 
 pub const REGION: &str = "vn";
-/// Agents that share the steps of onboarding; each reports one after the other.
+/// The number of fake agents that share the onboarding steps. Each handles one step at a time.
 const HANDS: usize = 4;
 const CREATING: usize = 32;
 const QUEUE_PAUSE: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ impl Registry {
         })
     }
 
-    /// Where calls go: the leader last, so that a single connection leads to a follower.
+    /// The nodes' addresses, with the leader last so that a single connection goes to a follower.
     pub async fn endpoints(&self) -> Result<Vec<String>> {
         let leader = self.fleet.leader().await?.address().to_owned();
         let mut endpoints = self.fleet.addresses();
@@ -59,23 +59,23 @@ impl Registry {
         Ok(endpoints)
     }
 
-    /// The cluster as its admin calls it.
+    /// A load target with the admin's identity.
     pub async fn target(&self) -> Result<Target> {
         Ok(Target::new(self.endpoints().await?, self.fleet.admin().clone())?)
     }
 
-    /// The cluster as somebody new calls it: what one has changed is remembered, and bounded.
+    /// A load target with a new identity, because the registry limits request ids per principal.
     pub async fn target_as(&self, name: &str) -> Result<Target> {
         let credentials: Credentials = self.fleet.enroll(Role::Operator, name, &[]).await?;
         Ok(Target::new(self.endpoints().await?, credentials)?)
     }
 
-    /// Its processes.
+    /// The nodes' process ids.
     pub fn pids(&self) -> Vec<i32> {
         self.fleet.nodes().iter().filter_map(|node| node.pid()).collect()
     }
 
-    /// The node that leads.
+    /// The current leader.
     pub async fn leader(&self) -> Result<&Node> {
         self.fleet.leader().await
     }
@@ -89,7 +89,7 @@ impl Registry {
         restart_each(&self.fleet).await
     }
 
-    /// What one resolve brings, in bytes, to a caller that has the CA.
+    /// An encoded resolve response, as sent to a client that already has the CA.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
         let request = ResolveRequest { claim: self.claims.first().cloned(), ..Default::default() };
         let mut answer = self.fleet.api().resolver().resolve(request).await?.into_inner();
@@ -98,7 +98,7 @@ impl Registry {
         Ok(answer.encode_to_vec())
     }
 
-    /// What one change sends, in bytes.
+    /// An encoded update request.
     pub fn changed(&self) -> Vec<u8> {
         write::nth(&self.changes, 0).encode_to_vec()
     }
@@ -108,12 +108,12 @@ impl Registry {
     }
 }
 
-/// Three nodes and nobody in them.
+/// Starts three nodes without tenants.
 pub async fn fleet(program: &Path, cluster: &str) -> Result<Fleet> {
     growing(program, cluster, 0).await
 }
 
-/// The same, and so many of the nodes are yet to join.
+/// Like `fleet`, but `later` of the three nodes are spares that have yet to join.
 pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet> {
     ensure!(program.is_file(), "there is no {}; build it first", program.display());
     let no_agents: [&str; 0] = [];
@@ -143,12 +143,12 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// With more patience than a fleet has of itself.
+/// Like `Fleet::wait_whole`, with a longer timeout.
 pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
     until("every node to become a voter", WHOLE_TIMEOUT, async || fleet.wait_whole().await.map(Some)).await
 }
 
-/// Room for what a row says of failures.
+/// Adds the numbers of failed calls to a row's settings.
 pub fn failed(settings: Settings, ours: u64, peer: u64) -> Settings {
     Settings { failed: [ours, peer], ..settings }
 }
@@ -158,7 +158,7 @@ fn settings() -> Table {
         [bench]
         empty = true
 
-        // Hundreds of hands join from one address.
+        // Hundreds of fake agents join from one address.
         [limits.rates.join]
         per_second = 20
         burst = 2000
@@ -166,7 +166,7 @@ fn settings() -> Table {
 }
 
 async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
-    // Hands that only say so bear more at once than an instance does.
+    // Fake agents can handle more concurrent operations than a real instance.
     let limits = v1::SetOperationLimitsRequest {
         request_id: reeve_client::request_id(),
         limits: Some(v1::OperationLimits { per_server: 64, per_region: 1_000 }),
@@ -182,7 +182,7 @@ async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
                 let response = fleet.api().tenants().create_tenant(order.clone()).await;
                 match response {
                     Ok(_) => return Ok(()),
-                    // As many wait for their turn as may.
+                    // The operation queue is full.
                     Err(refused) if reason(&refused) == Some(v1::ErrorReason::QueueFull) => {
                         tokio::time::sleep(QUEUE_PAUSE).await;
                     }

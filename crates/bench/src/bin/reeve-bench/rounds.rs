@@ -14,7 +14,7 @@ use crate::plan::{CONNECTIONS, OPEN_LOOP_IN_FLIGHT, Plan, READING, WRITING};
 use crate::registry::{Registry, failed};
 use crate::say;
 
-/// What the rounds have brought.
+/// The samples of all rounds.
 #[derive(Default)]
 struct RoundSamples {
     per_second: Samples,
@@ -26,7 +26,7 @@ struct RoundSamples {
 }
 
 impl RoundSamples {
-    /// Makes one measurement and enters it, with what it cost these processes; one without any good call ends everything.
+    /// Runs one measurement, and records it with the CPU time of `pids`. It fails if no call succeeded.
     async fn enter(
         &mut self,
         series: &str,
@@ -37,7 +37,7 @@ impl RoundSamples {
         let tally = measure.await;
         let (took, used) = (began.elapsed(), cpu::used_by(pids)? - before);
         self.note(series, &tally)?;
-        // Of the whole time, warming up included, at the rate of the measured part.
+        // The CPU time includes the warm-up, so estimate the calls of the whole period from the measured rate.
         let calls = tally.per_second() * took.as_secs_f64();
         self.cpu_us.push(series, used.as_secs_f64() * 1e6 / calls);
         Ok(())
@@ -56,7 +56,7 @@ impl RoundSamples {
         Ok(())
     }
 
-    /// Enters all turns of a round as one measurement.
+    /// Combines a round's interleaved slices into one sample.
     fn sum_up(&mut self, series: &str, interleaved: &RoundSamples) {
         let mean = |samples: &Samples| {
             let all = samples.of(series);
@@ -67,7 +67,7 @@ impl RoundSamples {
         self.failed.push(series, interleaved.failures(series) as f64);
     }
 
-    /// What the last round reached.
+    /// The throughput of the last round.
     fn last(&self, series: &str) -> f64 {
         self.per_second.of(series).last().copied().unwrap_or_default()
     }
@@ -87,7 +87,7 @@ const OPEN_RESOLVE: &str = "resolve at a fixed rate";
 const OPEN_GET: &str = "etcd get at a fixed rate";
 const OPEN_WRITE: &str = "write at a fixed rate";
 const OPEN_PUT: &str = "etcd put at a fixed rate";
-/// So many writes in flight show what can be borne.
+/// The number of concurrent writes whose throughput counts as the capacity.
 const CAPACITY: usize = 256;
 const EMPTY: &str = "empty";
 const BOUNDED: &str = "resolve bounded";
@@ -123,8 +123,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Ours stands between the two that it is compared with. The empty call and a resolve differ by less than a shared machine
-/// does from one five seconds to the next, so those two take turns.
+/// Measures etcd's reads, then resolves, then empty calls, so that resolves are adjacent to both baselines. Resolves
+/// and empty calls differ by less than a shared machine varies within five seconds, so they alternate in short slices.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [
@@ -150,8 +150,8 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
     Ok(())
 }
 
-/// Each at the same part of what it reaches right before: a minute later a shared machine may be a third slower, and 70 % are
-/// then more than all.
+/// Measures open-loop reads at 70% of each system's throughput. That throughput is measured immediately before: a
+/// minute later a shared machine may be a third slower, and the rate would then exceed its capacity.
 async fn read_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,
@@ -172,7 +172,8 @@ async fn read_by_the_clock(
     book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await
 }
 
-/// Likewise, of what the round has just reached: a registry has no room to remember more writes.
+/// Measures open-loop writes at 70% of this round's throughput. It is not measured again, because more writes would
+/// exceed the registry's request id limit.
 async fn write_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,
@@ -192,7 +193,7 @@ async fn write_by_the_clock(
     book.enter(OPEN_WRITE, &registry.pids(), writes).await
 }
 
-/// The resolves and the empty calls that took turns.
+/// The series names of the interleaved resolves and empty calls.
 fn interleaved_series(ours: &str) -> (String, String) {
     (format!("{ours}, interleaved"), format!("{EMPTY}, interleaved with {ours}"))
 }

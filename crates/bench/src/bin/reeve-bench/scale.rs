@@ -1,9 +1,11 @@
 //! Measures a registry with many tenants: memory, restart time, listing, snapshots and catch-up.
 //!
 //! ```text
-//! a registry of its own ─► load (API, hands) ─► lists ─► all restarted ─► writes without and with snapshots ─► one away ─► all restarted
+//! start a registry ─► load tenants ─► list ─► restart ─► write without and with snapshots ─► catch up a node ─►
+//! restart
 //! ```
-//! The tenants come in by the API, each with all its steps. Where they are too many for that, most are `copies`.
+//! Tenants are created through the API, with all onboarding steps. If there are too many for that, most are copied by
+//! `tenant_copies`.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -32,26 +34,27 @@ use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
 /// Databases that one group may hold.
 pub const GROUP_MAX: usize = 2_000;
-/// Onboardings under way.
+/// The number of concurrent onboardings.
 const ONBOARDING: usize = 256;
 const PAGE: u32 = 1_000;
-/// Tenants that come in first, and always by the API. Resolves over all are set beside resolves over these.
+/// The first tenants, which are always created through the API. Resolving only these is the baseline for resolving all.
 const SMALL_SET: usize = 1_000;
-/// Writes a second while snapshots are built and while none is: far below what the nodes bear.
+/// The write rate with and without snapshots. It is far below the nodes' capacity.
 const WRITES_PER_SECOND: u32 = 300;
 const WRITING: usize = 256;
-/// Entries between two snapshots of a node, while they are to be built all the time; and while none is.
+/// The number of log entries between snapshots that keeps a node building them. `NEVER` disables them.
 const OFTEN: u64 = 1_000;
 const NEVER: u64 = 1 << 40;
-/// What a node does unless told otherwise.
+/// The default number of log entries between snapshots.
 const USUAL: u64 = 20_000;
-/// More than twice what is kept behind a snapshot, and less than what calls for one.
+/// The number of writes that lengthen the log. It is more than twice what a node keeps before a snapshot, and fewer
+/// than `USUAL`.
 const CHANGES: u64 = 15_000;
-/// The most that a node may be told.
+/// The highest scrub rate that a node accepts.
 const SCRUB_MB_PER_S: u64 = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Rows of how tenants came in, and what that left behind. Copies have none of them.
+/// The rows that depend on real onboardings. They are left out if tenants were copied.
 const OF_ONBOARDED: [&str; 6] = [
     "operations_per_s",
     "operations_queued_p50_ms",
@@ -140,14 +143,14 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     Ok(rows)
 }
 
-/// What the largest node holds in memory, in bytes.
+/// The largest resident set of any node, in bytes.
 fn resident(fleet: &Fleet) -> Result<f64> {
     let pids = fleet.nodes().iter().filter_map(|node| node.pid());
     let all: Vec<u64> = pids.map(process_stats::resident).collect::<Result<_>>()?;
     all.into_iter().max().map(|most| most as f64).context("no node is running")
 }
 
-/// Gives the first node copies; the others join, and are sent its snapshot.
+/// Copies tenants into the first node. The other nodes then join and receive its snapshot.
 pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     tenant_copies::add(fleet, from, to).await?;
     wait_whole(fleet).await?;
@@ -160,11 +163,11 @@ pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     Ok(())
 }
 
-/// Onboardings that came to their end.
+/// The timings of completed onboardings.
 #[derive(Default)]
 pub struct OnboardingTimes {
     spent: Duration,
-    /// How long each waited for its turn.
+    /// How long each was queued.
     waited: Tally,
 }
 
@@ -174,7 +177,7 @@ impl OnboardingTimes {
     }
 }
 
-/// Brings the tenants of these numbers in, each to its end.
+/// Creates the tenants with these numbers, and waits for each operation to end.
 pub async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingTimes) -> Result<()> {
     for begin in (from..to).step_by(PER_PRINCIPAL) {
         let loader = fleet.enroll(Role::Operator, &format!("loader-{begin}"), &[]).await?;
@@ -193,7 +196,7 @@ pub async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut Onboard
     Ok(())
 }
 
-/// Gives back how long it waited for its turn, by the registry's own times.
+/// Creates one tenant. Returns how long its operation was queued, according to the registry's timestamps.
 async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     let order = tenants::order(&slug(number), &domain(number), REGION, "ehr");
     let mut operation = tenants::create(api, order).await?;
@@ -211,8 +214,8 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     Ok(waited.unwrap_or_default())
 }
 
-/// Resolves a second over the first so many tenants, each number in turns with the other. Each turn goes on where the
-/// last one of its kind ended.
+/// The resolve rates over the first `counts[0]` and the first `counts[1]` tenants, measured in alternating slices. Each
+/// slice continues with the tenant at which the previous one of its set stopped.
 async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
     let claim = |number| v1::Claim { kind: claim::Kind::Domain.into(), key: domain(number) };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
@@ -266,11 +269,11 @@ async fn list(fleet: &Fleet, count: usize) -> Result<ListingTimes> {
 struct SnapshotStall {
     without: Tally,
     with: Tally,
-    /// The mean of those that were written meanwhile.
+    /// The mean duration of the snapshots written during the run.
     snapshot_s: f64,
 }
 
-/// The same writes by the clock, first while no snapshot is built, then while every node builds one after the other.
+/// Runs the same fixed-rate writes twice: without snapshots, and while every node builds them continuously.
 async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<SnapshotStall> {
     restart_and_settle(fleet, NEVER).await?;
     let without = writes(fleet, plan, "calm", tenants).await?;
@@ -301,7 +304,7 @@ async fn writes(fleet: &Fleet, plan: &Plan, who: &str, tenants: &[Tenant]) -> Re
     Ok(tally)
 }
 
-/// Seconds spent on snapshots that were written, and their number, over all nodes.
+/// The total seconds spent writing snapshots, and their number, over all nodes.
 async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
     let mut sum = (0.0, 0.0);
     for node in fleet.nodes() {
@@ -311,7 +314,7 @@ async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
     Ok(sum)
 }
 
-/// The same of one node, and of those that it has written or installed.
+/// The total seconds and the number of one node's snapshots. `work` is `write` or `install`.
 async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     let page = http::get(node.http(), "/metrics").await?;
     let of =
@@ -319,14 +322,15 @@ async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     Ok((of("sum"), of("count")))
 }
 
-/// How long until a follower that was away has caught up by a snapshot: the log it lacks is gone.
+/// How long a restarted follower takes to catch up from a snapshot, after the log that it lacks was purged.
 async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     let leader = fleet.leader().await?.id();
     let away = fleet.nodes().iter().find(|node| node.id() != leader).context("one node only")?;
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
-    // The log goes with a snapshot that was begun late enough, and one of many tenants takes longer than the changes do.
+    // The log is purged only by a snapshot that began late enough. With many tenants a snapshot takes longer than the
+    // writes, so wait for the last one.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
     until_precisely("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
@@ -347,7 +351,7 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     Ok(took)
 }
 
-/// Changes until the log is long.
+/// Makes `CHANGES` writes, to lengthen the log.
 async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<String>) -> Result<()> {
     let writer = fleet.enroll(Role::Operator, who, &[]).await?;
     let channels = Target::new(endpoints, writer)?.channels(CONNECTIONS)?;
@@ -363,14 +367,14 @@ async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<Str
     Ok(())
 }
 
-/// A start with a log behind the snapshot that is as long as the product's own settings let it grow.
+/// Times a start with a log after the snapshot that is nearly as long as the default settings allow.
 async fn cold_start(fleet: &Fleet, tenants: &[Tenant], count: usize) -> Result<Duration> {
     restart_all(fleet, USUAL).await?;
     change(fleet, "before", tenants, fleet.addresses()).await?;
     start_all(fleet, count).await
 }
 
-/// Stops all nodes; from starting them to a linearizable answer of each, ready by its own word.
+/// Stops all nodes. Returns the time from starting them until each is ready and serves a linearizable read.
 async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
     for node in fleet.nodes() {
         node.stop().await?;
@@ -396,14 +400,14 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Starts one node after the other anew with another number of entries between snapshots.
+/// Restarts the nodes one at a time, with a new number of entries between snapshots.
 async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "raft", "snapshot_entries", Some(snapshot_entries))?;
     registry::restart_each(fleet).await
 }
 
-/// The same, until they have done what follows a start: each opens its archive, and reads all of its files again. That
-/// would take minutes, and is not what is measured; so they do it as fast as they can, this once.
+/// Like `restart_all`, but also waits for the work after a start: each node opens its archive and scrubs its files. The
+/// scrub would take minutes and disturb the measurement, so it runs at the highest rate this once.
 async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;
@@ -418,7 +422,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     set(fleet, "scrub", "mb_per_s", None)
 }
 
-/// A setting of every node from its next start on; none: as the product has it.
+/// Changes a setting of every node from its next start on. `None` restores the default.
 fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> {
     for node in fleet.nodes() {
         let file = fleet.dir().join(format!("n{}/registry.toml", node.id()));

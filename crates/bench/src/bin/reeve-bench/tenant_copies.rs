@@ -1,10 +1,10 @@
 //! Writes copies of one tenant into a stopped node's folder, which is faster than creating them by API.
 //!
 //! ```text
-//! one node, a few tenants ─► stop ─► its State ─► copies ─► planted ─► start ─► two more nodes join, by its snapshot
+//! stop the only node ─► read its State ─► add copies ─► write it back ─► start ─► two more nodes join by snapshot
 //! ```
-//! A copy has its own id, slug, domain, sealed secrets, place in a group and head of an audit chain: all that a node holds
-//! in memory of a tenant. It has no history, so the archive stays small.
+//! A copy has everything that a node holds in memory for a tenant: its own id, slug, domain, encrypted secrets,
+//! placement and audit chain head. It has no history, so the archive stays small.
 
 use std::fs;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use reeve_local::Fleet;
 use reeve_registry::authority::credential;
 use reeve_registry::keys::{KeyProvider, RootKey, open_or_make};
 
-/// Requests of one principal are remembered and bounded; some room is left.
+/// Requests per principal. It stays somewhat below the registry's limit on request ids.
 pub const PER_PRINCIPAL: usize = 90_000;
-/// The orders of so many copies are remembered, as if they had come in today.
+/// This many copies get a saved request id, as if they had been created today.
 const REMEMBERED_MAX: usize = 100_000;
-/// As long as a real one.
+/// A password of the real length.
 const PASSWORD: [u8; 43] = [b'p'; 43];
-/// What a node makes anew from what is planted.
+/// The files in the node's folder that are removed before the new state is written.
 const REPLACED: [&str; 3] = ["snapshots", "wal", "durable.json"];
 
 pub fn slug(number: usize) -> String {
@@ -37,7 +37,7 @@ pub fn domain(number: usize) -> String {
     format!("{}.example", slug(number))
 }
 
-/// Gives the only node of a fleet the tenants of these numbers, and starts it again.
+/// Adds the tenants with these numbers to a fleet's only node, and restarts it.
 pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
     let node = fleet.nodes().first().context("no node")?;
     node.stop().await?;
@@ -64,7 +64,7 @@ pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
 
 fn copy(model: &Tenant, number: usize, group: &Name, root: &RootKey) -> Result<Tenant> {
     let mut tenant = model.clone();
-    // Times an odd number no two are alike, and they lie as scattered as those that are drawn.
+    // Multiplying by an odd number gives distinct ids that are scattered like random ones.
     let id = TenantId::from_random((number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     tenant.display_name = slug(number);
     tenant.slug = Slug::parse(&tenant.display_name)?;

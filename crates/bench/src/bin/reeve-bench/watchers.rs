@@ -17,8 +17,8 @@ use crate::registry::{Registry, failed};
 use crate::say;
 
 const OPENING: usize = 64;
-/// What is heard before the acknowledgement came counts as at once, and by how much a watcher was first, nobody asks:
-/// on one machine the order of the two is a matter of scheduling. Neither side is told finer than this.
+/// The smallest latency that is reported for either system. A change that arrives before its acknowledgement counts as
+/// zero, and on one machine the order of the two depends on scheduling.
 const RESOLUTION_MS: f64 = 1.0;
 
 pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&'static str, Row)>> {
@@ -33,7 +33,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     Ok(rows)
 }
 
-/// From the acknowledgement, and from the call.
+/// Returns two rows: the delay from the acknowledgement, and the delay from the call.
 async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<[Row; 2]> {
     let mut book = WatchSamples::default();
     for round in 1..=plan.rounds {
@@ -84,7 +84,7 @@ async fn of_etcd(watchers: usize, plan: &Plan, etcd: &Etcd) -> Result<WatchLaten
     let watching = plan.watching(watchers);
     let clients = etcd.clients(watcher_connections(watchers)).await?;
     let (tell, hear) = mpsc::unbounded_channel();
-    // Dropped at the end, and the watchers with it.
+    // Dropping this at the end stops the watchers.
     let mut listening = JoinSet::new();
     for (watcher, stream) in open(&clients, watching.watchers).await? {
         listening.spawn(listen(watcher, stream, tell.clone()));
@@ -111,14 +111,14 @@ async fn open(clients: &[Client], count: usize) -> Result<Vec<(Watcher, WatchStr
     stream::iter(opening).buffer_unordered(OPENING).try_collect().await
 }
 
-/// The watcher is held while the stream is: dropping it would cancel the watch.
+/// Forwards a stream's events. It keeps `_watcher`, because dropping that would cancel the watch.
 async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::UnboundedSender<WatcherEvent>) {
     loop {
         let received = match stream.message().await {
             Ok(Some(received)) => received,
             Ok(None) => break,
             Err(error) => {
-                // Nobody listens when the run is over.
+                // The receiver is gone once the run is over.
                 let _ = tell.send(WatcherEvent::Ended(reason_of(&error)));
                 return;
             }

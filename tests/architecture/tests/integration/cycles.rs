@@ -1,13 +1,13 @@
-//! The top-level modules of the agent's three crates do not import each other in a circle.
+//! The top-level modules of the agent's three crates have no import cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workspace::{breaches, paths, sources};
 
-/// Each top-level module, and the others that it names.
+/// Each top-level module, and the others that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// `files` have paths below `src`. A path reaches the root by `crate::`, or by enough `super::`.
+/// Builds the import graph from `crate::` and `super::` paths. The paths of `files` are relative to `src`.
 fn graph(files: &[(String, String)]) -> Graph {
     let mut graph = Graph::new();
     for (file, text) in files {
@@ -31,7 +31,7 @@ fn graph(files: &[(String, String)]) -> Graph {
     graph
 }
 
-/// The imports that are part of a circle, and those through a re-export at the root, which could hide one.
+/// The imports that are part of a cycle, and those through a re-export at the root, which could hide one.
 fn problems(graph: &Graph) -> Vec<String> {
     let mut problems = Vec::new();
     for (from, named) in graph {
@@ -57,7 +57,7 @@ fn reaches(graph: &Graph, start: &str, goal: &str) -> bool {
 }
 
 #[test]
-fn a_planted_circle_is_found() {
+fn planted_cycle_is_found() {
     let check = |last: &str| {
         let files = [
             ("a.rs", "use crate::{b::B, d};"),
@@ -76,7 +76,7 @@ fn a_planted_circle_is_found() {
 }
 
 #[test]
-fn the_agents_crates_have_no_circle_of_modules() {
+fn agent_crates_have_no_module_cycle() {
     for name in ["database", "host", "agent"] {
         let folder = format!("crates/{name}/src/");
         let mut files = sources(&folder);

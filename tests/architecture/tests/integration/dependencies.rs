@@ -114,7 +114,7 @@ fn the_domain_depends_only_on_pure_libraries() {
 fn raft_sled_and_cedar_are_each_used_by_one_crate() {
     let lock = toml_of("Cargo.lock");
     for (folder, _) in CRATES {
-        // The lock file mixes in the workspace crates' test dependencies, so each crate is entered through its manifest.
+        // The lock file includes the workspace crates' dev-dependencies, so start from each crate's manifest.
         let mut libraries = linked(&manifest(folder));
         libraries.retain(|name| !name.starts_with("reeve-"));
         let all = closure(&lock, &libraries);

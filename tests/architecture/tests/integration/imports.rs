@@ -1,8 +1,8 @@
-//! Which libraries and modules each folder may name.
+//! Checks which libraries and modules each folder may import.
 
 use crate::workspace::{breaches, paths, sources, touched};
 
-/// Whatever touches clocks, chance, sockets, disks or threads. (An `IpAddr` is a value like any other.)
+/// Paths that use clocks, randomness, sockets, disks or threads. `IpAddr` is allowed, because it is a plain value.
 const IMPURE: [&str; 17] = [
     "async",
     "await",
@@ -23,7 +23,7 @@ const IMPURE: [&str; 17] = [
     "HashSet",
 ];
 
-/// A registry folder and what it may not name.
+/// Registry folders, each with the paths that it must not import.
 const FORBIDDEN: [(&str, &[&str]); 2] = [("archive", &["crate::api"]), ("controllers", &["crate::archive"])];
 
 fn planted(text: &str) -> Vec<(String, String)> {
@@ -31,14 +31,14 @@ fn planted(text: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn use_trees_are_written_out() {
+fn use_trees_are_expanded() {
     let found =
         paths("use std::{collections::BTreeMap, fs::{self, File}, io as other};\nfn f() { a::b(c::d) }");
     let want = ["std::collections::BTreeMap", "std::fs::self", "std::fs::File", "std::io", "a::b", "c::d"];
     for path in want {
         assert!(found.contains(path), "{path} is missing in {found:?}");
     }
-    assert!(touched(&found, &["std::net"]).is_empty(), "a comment names nothing");
+    assert!(touched(&found, &["std::net"]).is_empty(), "a path in a comment must be ignored");
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn the_domain_is_pure() {
         "fn f() { std::fs::read(\"x\"); }",
         "pub struct S(std::time::SystemTime);",
     ] {
-        assert!(!breaches(&planted(bad), &IMPURE).is_empty(), "not seen: {bad}");
+        assert!(!breaches(&planted(bad), &IMPURE).is_empty(), "not detected: {bad}");
     }
 
     for folder in ["crates/types/src", "crates/domain/src"] {
@@ -64,7 +64,7 @@ fn the_domain_is_pure() {
 fn the_registrys_folders_import_only_what_they_may() {
     let bad = planted("use crate::{api::Context, archive};");
     for (folder, banned) in FORBIDDEN {
-        assert!(!breaches(&bad, banned).is_empty(), "nothing is seen in {folder}");
+        assert!(!breaches(&bad, banned).is_empty(), "a planted import is not detected in {folder}");
 
         let files = sources(&format!("crates/registry/src/{folder}"));
         assert!(!files.is_empty(), "crates/registry/src/{folder} is empty");

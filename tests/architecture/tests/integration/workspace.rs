@@ -15,7 +15,7 @@ pub fn toml_of(path: &str) -> toml::Table {
     text.parse().unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
-/// What a manifest's crate links into its product: its normal and build dependencies, not its tests'.
+/// A crate's normal and build dependencies, without its dev-dependencies.
 pub fn linked(manifest: &toml::Table) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let targets = manifest.get("target").and_then(toml::Value::as_table);
@@ -34,7 +34,7 @@ pub fn linked(manifest: &toml::Table) -> BTreeSet<String> {
     names
 }
 
-/// Every package that `start` pulls in, by the lock file.
+/// Every package that `start` depends on transitively, according to the lock file.
 pub fn closure(lock: &toml::Table, start: &BTreeSet<String>) -> BTreeSet<String> {
     let mut needs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for package in lock["package"].as_array().unwrap() {
@@ -59,7 +59,7 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
     files(folder, &["rs"])
 }
 
-/// The same for the files with one of these extensions.
+/// Like `sources`, for the files with one of these extensions.
 pub fn files(folder: &str, extensions: &[&str]) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut open = vec![root().join(folder)];
@@ -80,7 +80,7 @@ pub fn files(folder: &str, extensions: &[&str]) -> Vec<(String, String)> {
     files
 }
 
-/// The paths a source names, `use` trees written out: `use a::{b, c::d};` names `a::b` and `a::c::d`.
+/// The paths that a source uses, with `use` trees expanded: `use a::{b, c::d};` gives `a::b` and `a::c::d`.
 pub fn paths(text: &str) -> BTreeSet<String> {
     let code = code_of(text);
     let mut found = BTreeSet::new();
@@ -96,7 +96,7 @@ pub fn paths(text: &str) -> BTreeSet<String> {
     found
 }
 
-/// Says which of `banned` a set of paths touches. `std::fs` is touched by `std::fs::read` and by `a::std::fs`.
+/// The entries of `banned` that occur in `paths`. `std::fs` matches both `std::fs::read` and `a::std::fs`.
 pub fn touched<'a>(paths: &BTreeSet<String>, banned: &[&'a str]) -> Vec<&'a str> {
     let hit = |ban: &str| {
         let ban: Vec<&str> = ban.split("::").collect();
@@ -105,7 +105,7 @@ pub fn touched<'a>(paths: &BTreeSet<String>, banned: &[&'a str]) -> Vec<&'a str>
     banned.iter().copied().filter(|ban| hit(ban)).collect()
 }
 
-/// Every breach in a folder, as "file names path".
+/// Every use of a banned path in these files, as "FILE names PATH".
 pub fn breaches(files: &[(String, String)], banned: &[&str]) -> Vec<String> {
     let mentions = |(file, text): &(String, String)| {
         let file = file.clone();
@@ -117,7 +117,7 @@ pub fn breaches(files: &[(String, String)], banned: &[&str]) -> Vec<String> {
     files.iter().flat_map(mentions).collect()
 }
 
-/// A source without its comments and the insides of its strings.
+/// A source without its comments and the contents of its strings.
 fn code_of(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;

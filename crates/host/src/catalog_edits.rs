@@ -1,7 +1,8 @@
 //! The only edits of PostgreSQL's catalogs. They need a superuser.
 //!
-//! With two of them a restore keeps the backup's own computed values. They last only while the rows are loaded into a
-//! side database; decision 0032 has the reasons. The third undoes an edit of release 0.2.
+//! A restore uses two of them to keep the backup's values in generated columns and materialized views. These edits
+//! last only while the rows are loaded into a side database; decision 0032 has the reasons. The third undoes an edit
+//! of release 0.2.
 
 use reeve_database::backup::restore::computed::CatalogEdits;
 
@@ -15,14 +16,14 @@ pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \
         prosrc = (ARRAY['nextval_oid', 'setval_oid', 'setval3_oid'])[pronargs] \
     WHERE pronamespace = 'pg_catalog'::regnamespace AND starts_with(prosrc, 'SELECT pg_catalog.reeve_refuse_sequence')";
 
-/// Without `atthasdef`, the expression cannot be taken for a default.
+/// Makes generated columns writable. It clears `atthasdef` too, so that the expression is not used as a default.
 const MAKE_ORDINARY: &str = "UPDATE pg_attribute SET attgenerated = '', atthasdef = false WHERE attgenerated = 's' \
     AND coalesce(pg_partition_root(attrelid)::oid, attrelid)::bigint = ANY ($1) RETURNING xmin::text";
-/// Only the rows that are still as that transaction left them.
+/// Undoes `MAKE_ORDINARY`, whose transaction id is `$1`, in the catalog rows that have not changed since.
 const MAKE_GENERATED: &str =
     "UPDATE pg_attribute SET attgenerated = 's', atthasdef = true WHERE xmin::text = $1";
 
-/// The second statement makes every session read the view's query again.
+/// Replaces a view's query. The second statement makes every session read the query again.
 fn set_query(view: i64, action: &str) -> String {
     format!(
         "UPDATE pg_rewrite SET ev_action = ({action}) WHERE ev_class = {view}; \

@@ -74,12 +74,13 @@ impl DesiredLogins {
         Ok(self.keep(taken)?)
     }
 
-    /// After a promotion: another agent set the logins, also those of a tenant that has no HBA rules yet.
+    /// Replaces the saved logins with the catalog's, even for tenants without HBA rules. Call after a promotion,
+    /// because the former primary's agent set them.
     pub async fn take_from_catalog(&self, server: &Server) -> Result<(), Error> {
         let there: Vec<(String, String, String)> =
             sqlx::query_as(server.fill(CAN_LOG_IN)).fetch_all(server).await?;
         let taken: BTreeMap<String, String> = there.into_iter().map(|(_, role, sum)| (role, sum)).collect();
-        // A full disk under the agent must not stop a promotion.
+        // A full disk on the agent's side must not stop a promotion.
         if let Err(error) = self.change(|wanted| wanted.clone_from(&taken)) {
             tracing::warn!(%error, "the logins could not be saved");
             *self.wanted.lock() = taken;

@@ -24,7 +24,8 @@ const PERIOD: Duration = Duration::from_secs(30);
 /// How long the first heartbeat waits for the first reading.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 const DEPTH_MAX: u8 = 16;
-/// How cryptsetup's device-mapper UUIDs begin. Those of dm-verity and dm-integrity begin with `CRYPT-` too, and do not encrypt.
+/// The prefixes of encrypted devices' UUIDs.
+/// `CRYPT-` alone would also match dm-verity and dm-integrity, which do not encrypt.
 const CRYPT_UUIDS: [&str; 5] =
     ["CRYPT-LUKS1-", "CRYPT-LUKS2-", "CRYPT-PLAIN-", "CRYPT-TCRYPT-", "CRYPT-BITLK-"];
 
@@ -131,7 +132,8 @@ mod tests {
 
     use super::*;
 
-    /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition. The first holds `sysfs` itself.
+    /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition.
+    /// The first holds `sysfs` itself.
     fn write_tree(sysfs: &Path, devices: &str) {
         let path = |name: &str| match ["sd", "nvme"].iter().any(|disk| name.starts_with(disk)) {
             true => sysfs.join("devices/pci0/block").join(name),
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_not_judged_by_the_folder_that_holds_it() {
+    fn a_link_is_checked_by_its_target() {
         let sysfs = tempfile::tempdir().unwrap();
         write_tree(sysfs.path(), "dm-0=CRYPT-LUKS2-1");
         let data = sysfs.path().join("data");

@@ -15,9 +15,9 @@ pub enum Failpoint {
     Set,
     /// A backup is written and not committed, or a side database is loaded and not verified.
     Midway,
-    /// A move's copy is current, and its clients are not held yet.
+    /// A move's copy has caught up, and the tenant's clients are not paused yet.
     BeforeHold,
-    /// A move's source is closed, and the rest is not applied.
+    /// A move's source is closed, and its last changes are not applied to the copy yet.
     Closed,
     /// A move's copy is complete, and its step has not returned.
     BeforeReport,

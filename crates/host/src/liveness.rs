@@ -87,7 +87,7 @@ mod tests {
         let result = |code| CheckResult::failed(&Error::retry(code, "as a test has it"));
         assert_eq!(result("53300"), Silent, "too many connections");
         assert_eq!(result("57014"), Silent, "the statement took too long");
-        assert_eq!(result("57P03"), Refused, "it starts or stops");
+        assert_eq!(result("57P03"), Refused, "starting or stopping");
         assert_eq!(result("CONNECTION"), Refused, "nothing is listening");
     }
 }

@@ -24,7 +24,7 @@ use crate::postmaster::process_title::ProcessTitle;
 use crate::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// The poll interval while an offender is remembered: it can return as fast as it can log in.
+/// The poll interval after an offender was seen. It is short, because the offender can reconnect at once.
 const OFFENDER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The query also runs when no session waits, so that its session has cached the catalogs before they are locked.
 const QUERY_EVERY: Duration = Duration::from_secs(5);
@@ -158,9 +158,9 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
     }
 }
 
-/// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why: first those with an
-/// unusual command, then waiting ones, then slow ones; of these, the ones unchanged since the last poll. If that does
-/// not help, a later poll takes the next.
+/// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why. It prefers
+/// sessions with an unusual command, then waiting ones, then slow ones, and takes only those whose title has not
+/// changed since the last poll. If that does not help, a later poll takes the next group.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());
@@ -203,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn the_likeliest_locker_is_ended_first_and_an_idle_session_never() {
+    fn the_likeliest_locker_is_ended_first_and_idle_sessions_are_spared() {
         let mut all = vec![KEPT_OUT.to_owned(), "monitoring postgres [local] CREATE RULE waiting".to_owned()];
         all.extend(["idle", "idle in transaction", "startup waiting"].map(tenants));
         assert_eq!(ended(&all), NO_PIDS);
         for command in ["SELECT", "UPDATE waiting", "CREATE INDEX", "CREATE RULE waiting"] {
             let before = titles(&all);
             all.push(tenants(command));
-            assert_eq!(likeliest(&before, &titles(&all), false), NO_PIDS, "it has just come");
+            assert_eq!(likeliest(&before, &titles(&all), false), NO_PIDS, "new since the last poll");
             assert_eq!(ended(&all), [all.len() as i32 - 1], "{command}");
         }
     }
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(ended(&connecting("authentication waiting")), [0]);
         let all = titles(&connecting("startup waiting"));
         assert_eq!(likeliest(&all, &all, true), [0]);
-        assert_eq!(likeliest(&all, &all, false), NO_PIDS, "its database may be about to go");
+        assert_eq!(likeliest(&all, &all, false), NO_PIDS, "may only be waiting for its own database");
     }
 
     #[test]

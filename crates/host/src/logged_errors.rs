@@ -1,4 +1,4 @@
-//! Finds the errors of Reeve's own work for one tenant in PostgreSQL's log, with the values that operations leave out.
+//! Searches PostgreSQL's log for errors in Reeve's own work on a tenant, including the values that operations redact.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -18,7 +18,7 @@ const ERRORS_MAX: usize = 10;
 const CHARS_MAX: usize = 8_000;
 /// A longer line is read only up to its message.
 const LINE_BYTES_MAX: u64 = 16 << 20;
-/// No further file is begun after this, so that the answer reaches the registry in time.
+/// The search opens no further file after this long, so that the answer reaches the registry in time.
 const SEARCH_FOR: Duration = Duration::from_millis(1_500);
 
 /// The tenant's latest errors, newest first.
@@ -33,7 +33,7 @@ fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
     let (began, mut found) = (Instant::now(), MemberErrors::default());
     for path in files {
         let (first_ms, errors) = match read(path, tenant) {
-            // It has just expired.
+            // Retention has just deleted the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             result => result?,
         };
@@ -82,7 +82,8 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
     Ok((first_ms, errors))
 }
 
-/// Leaves out what every load causes: its probes of large objects, Reeve's own schema, and the end of its sessions.
+/// Whether the line is an unexpected error. Loading a backup always causes a few: from probing large objects, from
+/// creating Reeve's own schema, and from terminating its sessions.
 fn is_failure(line: &Line) -> bool {
     let expected = [
         "permission denied for function lo_",

@@ -1,8 +1,8 @@
 //! Bugs that a test can inject, to show that its checks find them.
 //!
-//! With the feature `mutants`, `REEVE_MUTANT` names the one that a process carries. Without it, there are none.
+//! They exist only with the feature `mutants`. `REEVE_MUTANT` names the bug to activate in a process.
 
-/// A primary runs on after its leases have expired.
+/// A primary keeps running after its lease has expired.
 pub(crate) const IGNORE_LEASE: &str = "ignore_lease";
 /// A primary confirms a synchronous quorum that its commits do not wait for.
 pub(crate) const ASYNC_COMMITS: &str = "async_commits";

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::handle::Host;
 
-/// `$2`: the database, or NULL for all. A standby's copies are left to the slot sync worker. PostgreSQL 17 added `synced`.
+/// `$2`: the database, or NULL for all. A standby's copies are left to the slot sync worker.
+/// PostgreSQL 17 added `synced`.
 macro_rules! of_slots {
     ($select:literal, $condition:literal) => {
         concat!(
@@ -22,12 +23,12 @@ macro_rules! of_slots {
 }
 const END_SENDERS: &str =
     of_slots!("SELECT pg_terminate_backend(active_pid, 5000)", "active_pid IS NOT NULL");
-/// A temporary slot ends with its sender.
+/// Skips temporary slots, which are dropped when their WAL sender exits.
 const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
 /// A standby drops its temporary copy of a dropped slot within about two seconds; see `replication/slot_sync.rs`.
 const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
 
-/// Of one database, or of all. Their streams go on with a gap event and a new snapshot.
+/// Drops the stream slots of one database, or of all. Their streams continue with a gap event and a new snapshot.
 pub async fn drop_slots(host: &Host, database: Option<&str>) -> Result<(), Error> {
     if host.tuning().logical_slots_on_disk().is_empty() {
         return Ok(());

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// What replication, the isolation check and the streams of one instance share.
 #[derive(Default)]
 pub struct StreamState {
-    /// Every election that is not forced chooses a member that has the WAL up to here. It can fall: do not keep a copy.
+    /// The WAL up to here survives any failover that is not forced. The value can decrease, so do not cache it.
     pub safe_lsn: watch::Sender<u64>,
     /// Tenants are rejected for a switchover, and the streams send what is left.
     pub is_draining: AtomicBool,

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shutdown_drops_everything_and_reports_no_death() {
+    async fn a_shutdown_cancels_all_tasks_and_reports_none_as_dead() {
         let (tasks, held) = (Tasks::default(), Arc::new(()));
         let hold = |held: Arc<()>| async move {
             let _held = held;

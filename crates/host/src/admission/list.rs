@@ -11,10 +11,10 @@ use reeve_proto::v1::GetAdmissionRequest;
 
 use crate::hba::access::{Allowlists, Blocked};
 
-/// The client leaves a silent node much sooner, and then asks again with more time.
+/// The total for all attempts. The client gives up on an unresponsive node much sooner, and retries with more time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One answer of the registry.
+/// The registry's response to `GetAdmission`.
 #[derive(Clone, Debug, Default)]
 pub struct List {
     pub version: u64,

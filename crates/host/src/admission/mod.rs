@@ -34,18 +34,18 @@ pub struct Admission {
     confirmed: Arc<AtomicU64>,
 }
 
-/// From one answer of the registry.
+/// The admission version that the registry announced in one response.
 #[derive(Clone, Copy, Default)]
 struct Offer {
     version: u64,
-    /// Not 0: the number with which the primary confirms that version.
+    /// The revision that the primary reports to confirm that version. 0: the registry waits for no confirmation.
     awaited_revision: u64,
 }
 
 #[derive(Clone, Copy)]
 struct Applied {
     version: u64,
-    /// The offer that caused the request. The answer is at least as new.
+    /// The offered version that caused the fetch. The fetched list is at least as new.
     requested: u64,
 }
 
@@ -56,7 +56,7 @@ impl Applied {
 }
 
 impl Admission {
-    /// Starts the tasks. Nothing is fetched before the first offer, so a registry that lacks the call is never asked.
+    /// Starts the tasks. They fetch nothing before the first offer, so a registry without `GetAdmission` gets no call.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));
@@ -67,12 +67,13 @@ impl Admission {
         Admission { offered: Arc::new(offered), applied, confirmed }
     }
 
-    /// Passes on the version in an answer of the registry. Call it for every answer: a failed fetch is repeated only then.
+    /// Offers the version from a registry response.
+    /// Call it for every response, because only that retries a failed fetch.
     pub fn offer(&self, version: u64, awaited_revision: u64) {
         self.offered.send_replace(Offer { version, awaited_revision });
     }
 
-    /// The last awaited revision whose admission PostgreSQL enforces as the primary.
+    /// The last awaited revision that is confirmed: PostgreSQL enforced its admission list as the primary.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
@@ -106,7 +107,7 @@ async fn follow(
         let offer = *offers.borrow_and_update();
         let requested = offer.version;
         if publish.borrow().is_some_and(|applied| applied.version == requested) {
-            // In this task, so that no other version can be applied between the check and the confirmation.
+            // Confirm in this task, so that no other version can be applied between the check and the confirmation.
             let is_new = offer.awaited_revision != confirmed.load(Ordering::SeqCst);
             if is_new && (offer.awaited_revision == 0 || is_enforced(&host).await) {
                 confirmed.store(offer.awaited_revision, Ordering::SeqCst);
@@ -128,7 +129,8 @@ async fn follow(
     }
 }
 
-/// The postmaster handles the signal to reload before it accepts a later connection.
+/// Whether the primary uses the written rules.
+/// A new connection proves it: the postmaster handles a pending reload first.
 async fn is_enforced(host: &Host) -> bool {
     if host.mode() != Mode::Primary || host.hba().retry_writes().is_err() {
         return false;
@@ -139,7 +141,7 @@ async fn is_enforced(host: &Host) -> bool {
 
 async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
     let mut list = list::fetch(api).await?;
-    // A session that was ended cannot be brought back, so the rules stay until the step has succeeded.
+    // Keep a changing tenant's current rules until its step has succeeded: ending sessions cannot be undone.
     for id in list.changing {
         if let Some(kept) = host.hba().allowlist_of(&id) {
             list.allowlists.insert(id, kept);

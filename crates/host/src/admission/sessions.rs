@@ -1,7 +1,8 @@
 //! Ends sessions that would no longer be admitted.
 //!
-//! On a primary these are the sessions of blocked tenants; steps end the others. A standby runs no steps, so there it
-//! is also those from a removed address, in a database that was dropped or replaced, and of a login that was retired or got a new password.
+//! On a primary, it ends only the sessions of blocked tenants, because steps end the others. A standby runs no steps,
+//! so there it also ends a session whose address is no longer allowed, whose database was dropped or replaced, or
+//! whose login was retired or got a new password.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +24,7 @@ const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), 
       AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$') \
       AND NOT coalesce(split_part(a.application_name, ' ', 1) = $1 AND s.client_dn !~ '/CN=(?!agent )', false)";
 
-/// The process, its tenant, the client's address, and the checksum of the password with which its role can log in now.
+/// A session's pid, tenant and client address, and the checksum of its role's current password.
 type Session = (i32, Option<String>, String, Option<Vec<u8>>);
 
 /// Remembers each session's password checksum from one sweep to the next.
@@ -44,7 +45,7 @@ impl SessionSweeper {
         }
         let sessions = sqlx::query_as(SESSIONS).bind(PROBE).fetch_all(host.server()).await;
         let sessions: Vec<Session> = sessions.inspect_err(|_| self.passwords.clone_from(&earlier))?;
-        // Read after the sessions, so that none is judged by rules that are older than it is.
+        // Read the rules after the sessions, so that no session is checked against rules from before it began.
         let (mode, blocked) = (host.mode(), host.hba().blocked());
         let mut ended = Vec::new();
         for (pid, tenant, address, password) in sessions {

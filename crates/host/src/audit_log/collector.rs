@@ -1,7 +1,7 @@
-//! Reads the log into sealed segments.
+//! Reads PostgreSQL's log, and spools its audit records as hash-chained segments.
 //!
-//! Segments are written first. Then one file is replaced that holds both the head of the chain and the position in the
-//! log. So after a crash a line has either its records in the chain, or is read again.
+//! Segments are written first. Then the state file, which holds both the head of the chain and the position in the
+//! log, is replaced. So after a crash, each line either has its records in the chain or is read again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ use crate::installation::settings::HostSettings;
 
 const STATE_FILE: &str = "state.json";
 const KEY_FILE: &str = "session-marks";
-/// Lines without a record are cheap to read again.
+/// How often the position is saved while no line yields a record. Such lines are cheap to read again after a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 const SEGMENT_BYTES: usize = 256 << 10;
 
@@ -40,11 +40,12 @@ struct Saved {
     cursor: Cursor,
     interpreter: Interpreter,
     problems: BTreeMap<String, (String, i64)>,
-    /// The file before this one was lost, and no record says so yet.
+    /// The previous state file was lost, and the loss has not been recorded yet.
     was_lost: bool,
 }
 
-/// Before PostgreSQL starts or the agent connects: notes where reading begins, and loads the key of the agent's marks.
+/// Saves where reading begins, and loads the key for the agent's session marks.
+/// Call before PostgreSQL starts or the agent connects.
 pub(crate) fn prepare(settings: &HostSettings) {
     if let Some(folder) = &settings.audit_dir {
         let saved = Saved::open(folder, &settings.data_dir.join("log"));
@@ -52,7 +53,7 @@ pub(crate) fn prepare(settings: &HostSettings) {
     }
 }
 
-/// Reads the key of the agent's marks, or creates it.
+/// Reads or creates the key with which the agent marks its own sessions.
 fn mark_key(folder: &Path) -> Vec<u8> {
     let path = folder.join(KEY_FILE);
     let stored = fs::read(&path).ok().filter(|bytes| bytes.len() == 32);
@@ -65,7 +66,7 @@ fn mark_key(folder: &Path) -> Vec<u8> {
     })
 }
 
-/// Returns a test for a log file's name and size: whether it has lines that are not in the spool yet.
+/// Returns a predicate that takes a log file's name and size, and is true if the file has lines not yet spooled.
 pub(crate) fn unread_files(folder: Option<&Path>) -> impl Fn(&str, u64) -> bool + use<> {
     let cursor = folder.and_then(Saved::read).map(|saved| saved.cursor);
     move |name: &str, bytes: u64| {
@@ -83,7 +84,7 @@ impl Saved {
         disk::write_durably(&folder.join(STATE_FILE), &serde_json::to_vec(self)?)
     }
 
-    /// Without the file, reading begins at the end of the log, and the chain goes on after the newest segment.
+    /// Reads the state file. If there is none, starts at the end of the log and continues the newest segment's chain.
     fn open(folder: &Path, logs: &Path) -> Saved {
         if let Some(saved) = Saved::read(folder) {
             return saved;
@@ -120,9 +121,9 @@ pub struct Collector {
     spool: Spool,
     spool_bytes_max: u64,
     state: Saved,
-    /// Since when `state` is ahead of its file.
+    /// When `state` first changed after it was last saved.
     unsaved_since: Option<Instant>,
-    /// Why the last round could not do its work.
+    /// Why the last round failed.
     obstacle: Option<String>,
 }
 
@@ -196,7 +197,7 @@ impl Collector {
         result.unwrap_or(false)
     }
 
-    /// Changes nothing if it fails.
+    /// Does the work of one round. A failure leaves the state unchanged.
     fn collect(
         &mut self,
         logs: &dyn Fn() -> PathBuf,
@@ -216,7 +217,7 @@ impl Collector {
             }
             batch = read?;
         }
-        // After the lines, since a login's owner is known before its first line is written.
+        // Take the owners after reading the lines: a login's owner is known before its first line is written.
         let (owners, reported) = {
             let shared = auditing.shared.lock();
             let mut owners = shared.owners.clone().unwrap_or_default();
@@ -279,7 +280,7 @@ impl Collector {
     }
 }
 
-/// Groups records so that each group is small, and of one day.
+/// Splits records into small groups that each cover a single day.
 fn segments(records: Vec<Record>) -> Vec<Vec<Record>> {
     let day = |record: &Record| record.time.as_ref().map(|time| time.seconds.div_euclid(86_400));
     let (mut groups, mut bytes) = (Vec::<Vec<Record>>::new(), 0);
@@ -302,7 +303,7 @@ mod tests {
     use crate::release_data::{RELEASE_0_2, RELEASE_0_3, agent_folder};
 
     #[test]
-    fn the_chains_of_releases_are_continued() {
+    fn chain_state_written_by_earlier_releases_opens() {
         for (release, sequence) in [(RELEASE_0_2, 12), (RELEASE_0_3, 23)] {
             let saved = Saved::read(&agent_folder(release, "vn-1").path().join("audit")).unwrap();
             assert_eq!((saved.sequence, saved.hash.len(), saved.was_lost), (sequence, 32, false));

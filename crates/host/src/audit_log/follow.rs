@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::line::Line;
 use crate::installation::logs::is_log_name;
 
-/// How much one call reads, rounded up to a line.
+/// How much one call reads. The last line is read to its end.
 const ROUND_BYTES: u64 = 2 << 20;
 pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
-/// What is kept of a longer line.
+/// How many bytes are kept of a line that exceeds `LINE_BYTES_MAX`.
 const START_BYTES: usize = 4_096;
 const TAIL_BYTES: u64 = 256;
 
-/// How far each file has been read. A new file need not have the last name, since the clock can be set back.
+/// How far each file has been read. Each has its own position: if the clock is set back, a new file's name sorts early.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor(BTreeMap<String, Position>);
 
@@ -30,21 +30,21 @@ struct Position {
     /// PostgreSQL has closed the file, and all of it was read.
     is_finished: bool,
     last_ms: i64,
-    /// The file is being read again, and its lines up to this time have their records.
+    /// When a file is read again, lines up to this time are skipped because they were already recorded.
     skip_until_ms: i64,
 }
 
-/// What was read.
+/// The result of one read.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The lines in their order, or in the place of some why they are lost.
+    /// The lines in order. An `Err` stands for lost lines, and holds the reason.
     pub lines: Vec<Result<Line, String>>,
     pub has_more: bool,
     bytes: u64,
 }
 
 impl Cursor {
-    /// After everything that is in the folder now.
+    /// A cursor at the end of every file that is in the folder now.
     pub(super) fn at_end(folder: &Path) -> Cursor {
         let positions = names(folder).unwrap_or_default().into_iter().map(|name| {
             let position = Position {
@@ -62,10 +62,10 @@ impl Cursor {
         position.is_some_and(|position| position.is_finished && position.offset >= bytes)
     }
 
-    /// `current` is the text of `current_logfiles`, read before this call.
+    /// Reads the new lines. `current` is the text of `current_logfiles`, read before this call.
     pub(super) fn advance(&mut self, folder: &Path, current: &str) -> io::Result<Batch> {
         let (found, mut batch) = (names(folder)?, Batch::default());
-        // While the data directory is being replaced there is none, and the files come back with the new one.
+        // The files are missing while the data directory is being replaced. They come back with the new directory.
         if found.is_empty() && (!folder.parent().is_some_and(Path::exists) || !names(folder)?.is_empty()) {
             return Ok(batch);
         }
@@ -77,14 +77,14 @@ impl Cursor {
             }
             is_there
         });
-        // Also those that this call does not reach, so that their removal is noticed.
+        // Track every file, even if this call does not get to read it, so that its removal is noticed.
         for name in &names {
             self.0.entry(name.clone()).or_default();
         }
         for (name, position) in &mut self.0 {
             let is_closed = names.last() != Some(name) && !current.contains(name.as_str());
             match position.read(&folder.join(name), name, is_closed, &mut batch) {
-                // The next call finds that it is gone.
+                // The next call reports the removal.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
             }
@@ -112,7 +112,7 @@ impl Position {
         reader.seek(SeekFrom::Start(self.offset))?;
         while !batch.has_more {
             let (bytes, length, is_complete) = next_line(&mut reader)?;
-            // PostgreSQL may be writing the rest.
+            // PostgreSQL may still be writing the rest of the line.
             if length == 0 || !is_complete && !is_closed {
                 break;
             }
@@ -135,7 +135,7 @@ impl Position {
     }
 }
 
-/// The next line, or its start if it is too long; its length; and whether it has its newline.
+/// Returns the next line (only its start if it is too long), its full length, and whether it ends in a newline.
 fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
     let (mut bytes, mut start, mut length) = (Vec::new(), None, 0);
     loop {
@@ -144,14 +144,14 @@ fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
         length += read;
         let is_complete = bytes.ends_with(b"\n");
         if is_complete || read < LINE_BYTES_MAX {
-            // The end of a long line is a client's text, which could pass for a line.
+            // Discard the rest of an overlong line: it is a client's text, and could be mistaken for a log line.
             return Ok((start.unwrap_or(bytes), length, is_complete));
         }
         start.get_or_insert_with(|| bytes[..START_BYTES].to_vec());
     }
 }
 
-/// `None` if the file is shorter than `offset`.
+/// A checksum of the last bytes before `offset`. `None` if the file is shorter than `offset`.
 fn tail(file: &File, offset: u64) -> Option<u32> {
     let length = offset.min(TAIL_BYTES);
     let mut bytes = vec![0; length as usize];

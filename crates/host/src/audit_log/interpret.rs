@@ -1,4 +1,4 @@
-//! Follows each session through the log, and makes records of its login, its statements and what was refused to it.
+//! Follows each session through the log, and makes records of its login, its statements and its denied attempts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,9 +20,9 @@ use super::{Owners, Problem, Record, Scope, probes, runs_files, settings, tenant
 use crate::installation::emergency_psql;
 use crate::members::standbys::STANDBY;
 
-/// A login's last session may outlive its expiry a little.
+/// How long a login's owner is kept after the login expires, since its last session may end a little later.
 const OWNER_KEPT_MS: i64 = 3_600_000;
-/// A statement that names more tenants is recorded for the first of them.
+/// A statement is recorded for at most this many of the tenants that it names.
 const TENANTS_MAX: usize = 8;
 /// The commands that can change a setting, in addition to `set_config`.
 const SETTERS: [&str; 12] = [
@@ -43,14 +43,14 @@ const SETTERS: [&str; 12] = [
 /// What must be remembered from one line to the next. It is saved with the position in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Interpreter {
-    /// The logins of earlier sessions were before the agent began to read.
+    /// When the agent began to read the log. It has not seen the logins of sessions that started earlier.
     since_ms: i64,
     pub last_ms: i64,
     pub marks: marks::Seen,
     sessions: BTreeMap<String, Session>,
-    /// Of personal logins by their role, and of operations by their id.
+    /// The owners of personal logins by role name, and the requesters of operations by operation id.
     owners: Owners,
-    /// The operation that last enabled each role of a migration or a restore.
+    /// For each migration or restore role, the operation that last enabled it.
     operations: BTreeMap<String, String>,
 }
 
@@ -58,17 +58,17 @@ pub(super) struct Interpreter {
 struct Session {
     line_num: u64,
     os_user: String,
-    /// The person who opened it with `reeve-agent psql`, as that command named them.
+    /// The person who opened the session with `reeve-agent psql`, as that command identified them.
     #[serde(default)]
     emergency_user: Option<String>,
     is_own: bool,
-    /// Each of its scripts names its operation.
+    /// The session is from the agent's pool, so each script that it runs names its own operation.
     is_pooled: bool,
     operation: String,
     /// Hashes of the last logged statements, without their literals. pgaudit logs them again.
     #[serde(default)]
     logged: HashSet<u64>,
-    /// Hashes of whole texts that were logged. They are not saved, because a text may hold a password.
+    /// Hashes of the full texts that were logged. They are not saved, because a text may hold a password.
     #[serde(skip)]
     logged_texts: HashSet<u64>,
     /// A hash of pgaudit's last entry, which it repeats for each subcommand.
@@ -76,12 +76,12 @@ struct Session {
     last_entry: u64,
 }
 
-/// What some lines amount to.
+/// The results of interpreting a batch of lines.
 #[derive(Default)]
 pub(super) struct Found {
     pub records: Vec<Record>,
     pub changed: HashMap<Scope, i64>,
-    /// The index and the count of each distinct refusal, gap and use of a table.
+    /// For each distinct denial, log gap or table access: its index in `records`, and how often it occurred.
     repeats: HashMap<u64, (usize, u32)>,
 }
 
@@ -107,7 +107,7 @@ impl Interpreter {
         Interpreter { since_ms, ..Interpreter::default() }
     }
 
-    /// Returns whether any was new.
+    /// Remembers these owners, and returns whether any was new.
     pub(super) fn learn_owners(&mut self, owners: &Owners) -> bool {
         let last_ms = self.last_ms;
         let is_needed = |expires: u64| (last_ms - OWNER_KEPT_MS).max(0).unsigned_abs() < expires;
@@ -189,13 +189,13 @@ impl Interpreter {
         found: &mut Found,
     ) {
         let is_agent = session.is_own && line.user == marks::SUPERUSER;
-        // It tries what a tenant must not be able to do.
+        // The agent's probes deliberately try what a tenant must not be able to do.
         let is_probe = session.is_own && is_application(&line.user);
         match event {
             Event::Authenticated(os_user) => session.os_user = printable(os_user.unwrap_or_default()),
             Event::Authorized(application_name) => {
                 self.log_in(line, application_name, session, found);
-                // While the objects that this person may drop still exist.
+                // Read the catalog's names now, before this person can drop any of the objects.
                 if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
                     redactor.refresh(&line.dbname, true);
                 }
@@ -283,7 +283,8 @@ impl Interpreter {
         if let Some(operation) = self.operations.get(&line.user) {
             session.operation.clone_from(operation);
         }
-        // Any other client could name a person falsely. A superuser on the socket can edit the log anyway.
+        // Accept a person's name only from a superuser on the local socket, who could edit the log anyway.
+        // Any other client could give a false name.
         if line.user == marks::SUPERUSER && !session.is_own && !session.os_user.is_empty() {
             session.emergency_user = emergency_psql::user_in(application_name).map(|user| printable(&user));
         }
@@ -300,7 +301,7 @@ impl Interpreter {
         }
     }
 
-    /// Learns from a script of the agent which operation runs it, and which roles it enables for that operation.
+    /// Reads from an agent's script which operation it belongs to, and which roles it enables for that operation.
     fn note_script(&mut self, text: &str, statements: &[Statement], session: &mut Session) {
         if session.is_pooled {
             session.operation = marks::operation_of(text).unwrap_or_default();
@@ -320,7 +321,7 @@ impl Interpreter {
     }
 
     fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
-        // pgaudit has the text without the name.
+        // pgaudit logs the statement without the ambiguous name, so its entry must not be skipped as a repeat.
         session.logged.clear();
         session.logged_texts.clear();
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
@@ -358,7 +359,8 @@ impl Interpreter {
     }
 }
 
-/// A client that did not authenticate. It chose its names, and may have typed a password for one.
+/// Records a failed authentication. The client chose the user and database names,
+/// and either may be a mistyped password.
 fn refuse_unauthenticated(line: &Line, found: &mut Found) {
     if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
         return;
@@ -391,7 +393,7 @@ fn refuse_unauthenticated(line: &Line, found: &mut Found) {
 
 fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
     let mut statements = redactor.statements(&line.dbname, &line.statement, false, false);
-    // Which of several statements failed is not known, and each has a record already.
+    // With several statements, the log does not show which one failed, and each already has a record.
     let statement = statements.pop().filter(|_| statements.is_empty());
     let action = match &statement {
         _ if line.is_logging_in() => "LOGIN",
@@ -457,7 +459,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
     }
     let is_tenants = tenant_of(&base.role).is_some();
     let mut words = statements.iter().flat_map(|one| &one.words);
-    // Each script of the agent is for one tenant at most, which its DO blocks do not show.
+    // An agent's script concerns at most one tenant. Its DO blocks do not name that tenant, so find it elsewhere in it.
     let scripts_tenant = words.find_map(|word| tenant_of(word)).filter(|_| session.is_own);
     for statement in statements {
         let Command { kind, action } = &statement.command;
@@ -474,7 +476,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             record.detail =
                 "the log allows several readings; what differs between them is left out".to_owned();
         }
-        // A tenant's role cannot put a record into another tenant's part by naming it.
+        // Ignore tenant names in a tenant role's statement, or it could add records to another tenant's audit log.
         let mut tenants: BTreeSet<TenantId> = TenantId::parse(&base.tenant_id).into_iter().collect();
         if !is_tenants && *kind != Kind::Statement {
             let named = statement.words.iter().filter_map(|word| tenant_of(word));
@@ -490,7 +492,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
-        // A migration's marks are set again in its own transaction.
+        // A migration is exempt: its own transaction marks the audited tables again.
         let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
         let tampering = tampering.or_else(|| {
             let detail = format!("a statement of {} may change which tables are audited", base.role);
@@ -539,7 +541,7 @@ fn scopes(
     scopes
 }
 
-/// The audit's setting that a statement may change. Its name can be in a literal.
+/// The name of an audit setting that the statement may change. The name can also appear in a literal.
 fn changed_setting(statement: &Statement, text: &str) -> Option<&'static str> {
     let original = text.get(statement.range.clone())?.to_ascii_lowercase();
     if !SETTERS.contains(&statement.command.action.as_str()) && !original.contains("set_config") {
@@ -555,17 +557,17 @@ fn is_application(role: &str) -> bool {
     tenant_of(role).is_some() && matches!(role.get(14..), Some("_a" | "_b"))
 }
 
-/// Whether its logins are too common to record.
+/// Whether the role's logins are too frequent to record.
 fn is_routine(role: &str) -> bool {
     is_application(role) || [REPLICATOR, STANDBY].contains(&role)
 }
 
-/// Whether all its statements are recorded, and not only its DDL.
+/// Whether all of the role's statements are recorded, and not only its DDL.
 fn is_fully_logged(role: &str) -> bool {
     tenant_of(role).is_none() || Ident::parse_login(role).is_some()
 }
 
-/// The same for a statement as PostgreSQL logs it, and as pgaudit does, whichever of its names are known.
+/// A hash that is equal for PostgreSQL's and pgaudit's copies of a statement, however their names were redacted.
 fn identity(statement: &Statement) -> u64 {
     hash(statement.words.split(|word| word.contains("password")).next())
 }

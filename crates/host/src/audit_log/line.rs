@@ -1,4 +1,4 @@
-//! Parses a line of PostgreSQL's JSON log, and decides by the function that wrote it what it means.
+//! Parses a line of PostgreSQL's JSON log, and classifies it by the C function that wrote it.
 //!
 //! `RAISE` can choose a line's message, severity and SQLSTATE. It cannot choose the function, the session or the role.
 
@@ -6,10 +6,10 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 
-/// The source files that raise errors on behalf of a function's code, or of another server.
+/// PostgreSQL's source files that pass on errors from a function's own code or from another server.
 const RELAYS: [&str; 9] =
     ["pl_", "plperl", "plpy_", "pltcl", "plv8", "SPI.", "Util.", "dblink.", "connection."];
-/// A statement that begins with one of these has a command tag that begins otherwise.
+/// Keywords that begin a statement whose command tag is another word: `TABLE t` has the tag `SELECT`.
 const OTHER_TAGS: [&str; 6] = ["with", "values", "table", "end", "abort", "analyse"];
 
 #[derive(Debug, Default, Deserialize)]
@@ -18,7 +18,7 @@ pub(crate) struct Line {
     timestamp: String,
     #[serde(skip)]
     pub time_ms: i64,
-    /// The role that logged in, or that the client asks for.
+    /// The role that logged in, or that the client is trying to log in as.
     pub user: String,
     pub dbname: String,
     pub remote_host: String,
@@ -34,25 +34,25 @@ pub(crate) struct Line {
     pub detail: String,
     pub hint: String,
     pub context: String,
-    /// The session's own choice, when it wrote this line.
+    /// The value that the session had set when it wrote this line.
     application_name: String,
     /// The statement that failed, for roles that log it.
     pub statement: String,
     func_name: String,
     file_name: String,
     backend_type: String,
-    /// Why only the fields before its message could be read.
+    /// Set if only the fields before the message could be read. Holds the reason.
     #[serde(skip)]
     pub lost: Option<String>,
 }
 
 pub(super) enum Event<'a> {
-    /// The client has proved who it is. With peer authentication, it is this OS user.
+    /// The client has authenticated. With peer authentication, this holds its OS user.
     Authenticated(Option<&'a str>),
     /// The login is complete, with this `application_name` and whatever follows it.
     Authorized(&'a str),
     Statement(&'a str),
-    /// A statement whose text cannot be separated from the name that the client gave it.
+    /// A prepared statement whose text cannot be separated from the name that the client gave it.
     Ambiguous,
     FunctionCall,
     Pgaudit(PgauditEntry),
@@ -63,15 +63,15 @@ pub(super) enum Event<'a> {
     Failed,
     /// From `RAISE LOG`.
     Raised,
-    /// All sessions have ended.
+    /// The server has started, so all earlier sessions have ended.
     Started,
-    /// A reload gave this setting this value, or its default.
+    /// A reload changed a setting: its name, and its new value or `None` for the default.
     Reloaded(&'a str, Option<&'a str>),
     Other,
 }
 
 pub(super) struct PgauditEntry {
-    /// It is about an audited table, and not about DDL.
+    /// The entry is for an access to an audited table, and not for DDL.
     pub is_access: bool,
     /// Such as "SELECT".
     pub command: String,
@@ -89,7 +89,7 @@ impl Line {
         Some(line)
     }
 
-    /// Reads whose line it is from its start. PostgreSQL writes that before the message.
+    /// Parses only the fields before the message, which identify the session. For a damaged or overlong line.
     pub(crate) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
         let end = memchr::memmem::find(bytes, b",\"message\":")?;
         let mut line = Line::parse(&[&bytes[..end], b"}".as_slice()].concat())?;
@@ -131,7 +131,7 @@ impl Line {
         let is_unlogged = matches!(self.ps.as_str(), "PARSE" | "BIND") && !self.statement.is_empty();
         match self.state_code.as_str() {
             "42501" | "28000" | "28P01" if !is_relayed => Some(Event::Refused),
-            // What is not SQL may be anything, such as a pasted password.
+            // Never record the text of a syntax error: it may be anything, such as a pasted password.
             "42601" => None,
             _ => is_unlogged.then_some(Event::Failed),
         }
@@ -168,7 +168,7 @@ impl Line {
             }
             ("pl_exec.c", "exec_stmt_raise") => Event::Raised,
             ("xlog.c", "StartupXLOG") if message.starts_with("database system was ") => Event::Started,
-            // Not by its function, which the line lacks once `log_error_verbosity` is lowered.
+            // Match by process type, because the line lacks the function's name if `log_error_verbosity` is lowered.
             _ if self.backend_type == "postmaster" => {
                 let (name, change) = message.strip_prefix("parameter \"")?.split_once("\" ")?;
                 match change.strip_prefix("changed to \"") {
@@ -181,8 +181,8 @@ impl Line {
         })
     }
 
-    /// `text` is "NAME: STATEMENT", and the client chooses the name. The statement begins after the one ": " that is
-    /// followed by something that fits the server's command tag.
+    /// Extracts the statement from "NAME: STATEMENT". The client chooses the name, which may contain ": " too. So the
+    /// result is ambiguous unless exactly one ": " is followed by text that fits the server's command tag.
     fn executed<'a>(&self, text: &'a str) -> Event<'a> {
         let tag = self.ps.split(' ').next().unwrap_or_default();
         let fits = |rest: &&str| {

@@ -5,7 +5,8 @@
 //! settings and catalogs ─► audit_watch ─────────────────────────┘
 //! ```
 //! PostgreSQL's own logging is always on. pgaudit, where it is loaded, adds the DDL that runs inside functions and DO
-//! blocks, and the use of audited tables. `marks` tells the agent's sessions from those of a person who uses the same role.
+//! blocks, and accesses to audited tables. `marks` distinguishes the agent's sessions from those of a person who uses
+//! the same role.
 
 pub mod collector;
 mod follow;
@@ -60,7 +61,7 @@ impl Problem {
         }
     }
 
-    /// A record of it that concerns the whole server.
+    /// A record of this problem that concerns the server and no single tenant.
     pub(crate) fn record(self, detail: impl Into<String>) -> Record {
         let base = Record {
             time: Some(time::from_micros(now_ms() * 1_000)),
@@ -112,15 +113,15 @@ pub(crate) struct Shared {
     pub(crate) reported: Vec<Record>,
     /// The latest detail and time of each kind of problem.
     pub(crate) problems: BTreeMap<String, (String, i64)>,
-    /// Those that are not saved yet. `None` until the registry has answered.
+    /// Owners of personal logins that the collector has not saved yet. `None` until the registry has listed them.
     pub(crate) owners: Option<Owners>,
-    /// Who started each operation, by its id, until that is saved.
+    /// The requester of each operation, by operation id, until the collector has saved it.
     pub(crate) requesters: Owners,
     /// When a logged statement last concerned each scope.
     pub(crate) changed: HashMap<Scope, i64>,
     /// The time of the last line that was read.
     pub(crate) read_until_ms: i64,
-    /// When the last round began that read the log to its end.
+    /// The start of the last round that read the log to its end.
     pub(crate) caught_up: Option<Instant>,
 }
 
@@ -130,16 +131,16 @@ impl Auditing {
         self.shared.lock().owners.is_some()
     }
 
-    /// A login may begin and end between two rounds.
+    /// Adds to the unsaved owners. It replaces none, because a login may be created and expire between two rounds.
     pub fn add_owners(&self, owners: Owners) {
         self.shared.lock().owners.get_or_insert_default().extend(owners);
     }
 
-    /// Names a person in the records of an operation's step, which may take this long.
+    /// Attributes the records of an operation's step to `requester`. `timeout` is the longest that the step can take.
     pub fn add_requester(&self, operation: &str, requester: &str, timeout: Duration) {
         if !requester.is_empty() {
             let (requesters, now) = (&mut self.shared.lock().requesters, now());
-            // An instance without an audit folder saves none.
+            // Drop expired entries here: an instance without an audit folder has no collector to remove them.
             requesters.retain(|_, (_, until)| *until >= now);
             let until = now.plus_millis(timeout.as_millis() as u64);
             requesters.insert(operation.to_owned(), (requester.to_owned(), until));
@@ -156,7 +157,7 @@ impl Auditing {
     fn note(&self, record: &Record) {
         if record.action == EMERGENCY_ACCESS && record.kind == "login" {
             warn!(person = record.person, database = record.database, "a person opened psql as superuser");
-            // The reason may name a tenant, so it stays in the record.
+            // The reason may name a tenant, so it appears only in the record and not in this report.
             self.renew(EMERGENCY_ACCESS, &format!("the latest use was by {}", record.person));
         }
         if matches!(record.kind.as_str(), "tampering" | "gap") {
@@ -165,7 +166,7 @@ impl Auditing {
         }
     }
 
-    /// Keeps reporting a problem that lasts.
+    /// Keeps reporting a problem that is still present.
     pub(crate) fn renew(&self, kind: &str, detail: &str) {
         let problems = &mut self.shared.lock().problems;
         problems.insert(kind.to_owned(), (detail.to_owned(), now_ms()));

@@ -1,4 +1,4 @@
-//! Keeps the names that a record may show: those that are in a catalog of this server, or were.
+//! Collects the names that a record may show unredacted: those that are or were in a catalog of this server.
 //!
 //! The log is read after its statements have run, so a name that was dropped meanwhile must be known from before.
 
@@ -14,13 +14,13 @@ use tracing::debug;
 use super::line::{Event, Line};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// An application's statements have unknown names all the time, in their aliases.
+/// The minimum interval between catalog reads for applications' statements, whose aliases are always unknown names.
 const READ_EVERY: Duration = Duration::from_secs(60);
-/// After one of these, a statement can succeed with a word that names no object.
+/// After one of these keywords, a statement's success no longer proves that its words name real objects.
 const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
 
-/// Learns the names of DDL that ended without an error. Its session went on, or pgaudit logged it, which it does
-/// afterwards. The catalog may no longer have those names, or not yet.
+/// Learns the names in DDL that succeeded, since the catalog may no longer have them, or not yet. DDL has succeeded
+/// if its session continued without an error, or if pgaudit logged it, which happens only after execution.
 pub(super) fn learn_from<'a>(names: &Names, lines: impl Iterator<Item = &'a Line>) {
     let mut last: HashMap<&str, Unproven<'_>> = HashMap::new();
     for line in lines {
@@ -55,7 +55,7 @@ pub(super) fn learn_from<'a>(names: &Names, lines: impl Iterator<Item = &'a Line
     names.add(ended.flat_map(|one| one.words));
 }
 
-/// A session's last query.
+/// A session's last query, which is not known to have succeeded yet.
 struct Unproven<'a> {
     /// Its text, if that is one statement.
     single: Option<&'a str>,
@@ -95,7 +95,7 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
 pub(super) struct Redactor<'a> {
     names: &'a Names,
     read_catalog: &'a dyn Fn(&str) -> Vec<String>,
-    /// The databases whose catalog was read in this round, and so after all of its lines.
+    /// The databases whose catalog was read in this round, and so after all of the round's lines were written.
     fresh: HashSet<String>,
 }
 
@@ -104,7 +104,7 @@ impl<'a> Redactor<'a> {
         Redactor { names, read_catalog, fresh: HashSet::new() }
     }
 
-    /// For the agent's scripts, migration files and dumps, whose names are no data.
+    /// For the agent's scripts, migration files and dumps. Their identifiers are not tenants' data, so they are kept.
     pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
         let statements = sql::statements(text, true, &|_| true);
         let changes = statements.iter().filter(|one| one.command.kind != Kind::Statement);
@@ -112,7 +112,8 @@ impl<'a> Redactor<'a> {
         statements
     }
 
-    /// `is_frequent`: an unknown name is expected, so the catalog is read again only now and then.
+    /// Splits and redacts a text. `is_frequent`: unknown names are expected,
+    /// so the catalog is reread only occasionally.
     pub(super) fn statements(
         &mut self,
         database: &str,
@@ -135,7 +136,7 @@ impl<'a> Redactor<'a> {
         self.names.with(|known| known.message(&line.state_code, &line.message))
     }
 
-    /// Returns whether it has read the catalog now.
+    /// Reads the database's catalog again if that is due, and returns whether it did.
     pub(super) fn refresh(&mut self, database: &str, is_frequent: bool) -> bool {
         let was_read = self.names.was_read_within(database, READ_EVERY);
         if database.is_empty() || (is_frequent && was_read) || !self.fresh.insert(database.to_owned()) {
@@ -168,7 +169,7 @@ mod tests {
             major: 18,
             programs: Programs { bin_dir: Default::default(), run_as: None },
         };
-        // The runtime stops its timers just before its sockets, so most rounds miss the moment.
+        // The race needs the runtime's timers stopped and its sockets not yet, so most rounds miss it.
         for _ in 0..500 {
             let (connector, (send, read)) = (connector.clone(), mpsc::channel());
             let runtime = tokio::runtime::Runtime::new().unwrap();

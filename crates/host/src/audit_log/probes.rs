@@ -10,7 +10,8 @@ use super::now_ms;
 const PROBES_MAX: usize = 16_384;
 const PROBE_MS: i64 = 6_000;
 
-/// The address and the time of each recent connection probe, which PostgreSQL refuses before it logs a mark.
+/// The source address and time of each recent probe.
+/// PostgreSQL refuses a probe before it logs the agent's session mark.
 static PROBES: Mutex<VecDeque<(SocketAddr, i64)>> = Mutex::new(VecDeque::new());
 
 /// Notes that the agent probes the HBA rules from this address.

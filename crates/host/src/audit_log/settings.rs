@@ -1,4 +1,4 @@
-//! The settings of PostgreSQL that the audit depends on.
+//! The PostgreSQL settings that the audit log depends on.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +55,7 @@ pub(crate) fn has_pgaudit(libraries: &str) -> bool {
     libraries.split(',').any(|name| name.trim() == PGAUDIT)
 }
 
-/// What to call this setting in a record, if the audit depends on it.
+/// The setting's name for use in a record. `None` if the audit log does not depend on it.
 pub(crate) fn watched(name: &str) -> Option<&'static str> {
     let names = WANTED.iter().map(|(name, _)| *name);
     let known = names.chain([PRELOADED]).find(|known| *known == name);
@@ -71,7 +71,7 @@ impl Auditing {
         }
     }
 
-    /// The value of `shared_preload_libraries` that loads these too.
+    /// The value of `shared_preload_libraries`: `others`, plus pgaudit if it is wanted.
     pub(crate) fn libraries(&self, others: &str) -> String {
         match (self.wants_pgaudit.load(Ordering::Relaxed), others.trim()) {
             (false, others) => others.to_owned(),

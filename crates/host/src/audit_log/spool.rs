@@ -1,4 +1,4 @@
-//! Keeps sealed segments on the agent's disk until they are in the audit store.
+//! Keeps finished segments on the agent's disk until they are in the audit store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Segments after `committed` were written just before a crash. They were never sent, and are written again.
+    /// Opens the spool. Segments after `committed` are left from a crash: they were never sent, and are written again.
     pub fn open(folder: &Path, committed: u64) -> Spool {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let sizes = entries.filter_map(|entry| {
@@ -68,7 +68,7 @@ impl Spool {
         sizes.values().map(|bytes| bytes.next_multiple_of(BLOCK_BYTES)).sum()
     }
 
-    /// An unsigned segment. `None` if its file is missing or damaged.
+    /// Reads a segment, which is not signed yet. `None` if its file is missing or damaged.
     pub fn read(&self, sequence: u64) -> io::Result<Option<AuditSegment>> {
         let bytes = disk::read_if_there(&self.path(sequence))?;
         Ok(bytes.and_then(|bytes| AuditSegment::decode(bytes.as_slice()).ok()))

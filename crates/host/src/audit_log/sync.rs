@@ -18,12 +18,12 @@ use super::spool::Spool;
 use super::{Auditing, Problem, now};
 
 const POLL: Duration = Duration::from_millis(200);
-/// Between calls without segments.
+/// The interval between calls while there are no segments to send.
 const SYNC_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_MAX: usize = 64;
-/// The last segment may exceed it.
+/// A request takes no more segments once it has reached this size.
 const REQUEST_BYTES: usize = 256 << 10;
 /// Keeps a request below the registry's default limit of 1 MiB.
 const NEWEST_BYTES: usize = 384 << 10;
@@ -85,7 +85,7 @@ pub(super) fn request(
     (request, sent)
 }
 
-/// The newest segments, oldest first, which searches show while the older ones cannot be stored.
+/// The newest segments, oldest first. They are sent ahead so that searches show them while a backlog cannot be stored.
 pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec<AuditSegment> {
     let signed = |sequence: u64| {
         let mut segment = spool.read(sequence).ok()??;
@@ -123,7 +123,7 @@ fn add_segments(
                 request.segments.push(segment);
                 sent.push(sequence);
             }
-            // The registry would refuse it for ever, and all later ones with it.
+            // Drop a damaged segment: the registry would always refuse it, which would block all later ones.
             _ => {
                 let detail = format!("segment {sequence} is missing from the spool, or damaged");
                 auditing.report(Problem::LogLost.record(detail));

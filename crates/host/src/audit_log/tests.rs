@@ -1,4 +1,4 @@
-//! Tests of the way from log files to signed segments, on files that the tests write.
+//! Tests the pipeline from log files to signed segments, on files that the tests write.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -192,7 +192,7 @@ fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
     assert!(is_unread(SECOND, size(SECOND)) && !is_unread("postgresql-2030-01-01_000000.log", 1));
     fs::remove_file(member.path("log").join(FIRST)).unwrap();
 
-    // A segment is of one day.
+    // A segment covers a single day.
     member.run(&mut app, "DROP TABLE c");
     member.time_ms += 86_400_000;
     member.run(&mut app, "DROP TABLE d");
@@ -307,7 +307,7 @@ fn a_full_or_unwritable_spool_is_reported_and_loses_nothing() {
 }
 
 #[test]
-fn a_segment_is_checked_with_any_of_its_parts() {
+fn a_segment_verifies_with_a_subset_of_its_parts_but_not_after_tampering() {
     let record = |tenant_id: &str| Record { tenant_id: tenant_id.to_owned(), ..Record::default() };
     let start = Head { chain_id: "0".repeat(32), ..Head::default() };
     let (agent, records) = (credentials("a"), vec![record(TENANT), record("")]);
@@ -341,7 +341,7 @@ fn a_segment_is_checked_with_any_of_its_parts() {
 }
 
 #[test]
-fn a_mark_counts_once_and_only_for_its_own_operation() {
+fn a_session_mark_is_accepted_once_and_only_for_its_own_operation() {
     let (mut seen, first) = (marks::Seen::default(), marks::marked("reeve-agent"));
     let late = marks::marked("a name that is much too long for PostgreSQL");
     assert!(late.len() + "op_0000000000000001".len() - 1 <= 63, "{late}");
@@ -411,7 +411,7 @@ fn a_failed_login_names_no_person_and_repeats_are_counted() {
 }
 
 #[test]
-fn pgaudit_joins_the_groups_own_libraries() {
+fn pgaudit_is_added_to_the_groups_preloaded_libraries() {
     let auditing = Auditing::default();
     assert_eq!(auditing.libraries("a"), "a");
     auditing.wants_pgaudit.store(true, std::sync::atomic::Ordering::Relaxed);

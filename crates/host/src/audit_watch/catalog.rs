@@ -1,7 +1,7 @@
 //! Compares the catalogs with their earlier state, and reports changes that no logged statement explains.
 //!
-//! This is what remains when a superuser silences the log. Roles and databases are compared in each round, and the
-//! objects inside databases in turn.
+//! This still detects changes when a superuser turns logging off. Each round compares all roles and databases, and
+//! the objects inside a few databases, in round-robin order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::round_robin::RoundRobin;
 
 const SHARED: &str = include_str!("catalog_shared.sql");
 const INSIDE: &str = include_str!("catalog_inside.sql");
-/// A time before every statement whose change may still be uncommitted, in this database or with `$1` in any.
+/// The start of the oldest open transaction or running statement in this database, or in any if `$1` is true.
 const OLDEST_WORK: &str = "SELECT floor(extract(epoch FROM least(now(), min(least(xact_start, query_start)))) * 1000)::int8 \
     FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND usename <> 'ctl_dump' \
         AND ($1 OR datname = current_database())";
@@ -30,23 +30,23 @@ const NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::i
 
 const DATABASES_PER_ROUND: usize = 16;
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Recorded from one round. Any one of them raises the alert.
+/// The most changes that one round records. One is enough to raise the alert.
 const CHANGES_MAX: usize = 100;
-/// If the log stays silent for this long, it has nothing more to show.
+/// If the log has no new line for this long after a comparison, no explaining statement is expected any more.
 const SILENCE: Duration = Duration::from_secs(10);
 const NAMES_KEPT_MS: i64 = 86_400_000;
 
-/// What an object is called, the names by which a statement can change it, and a hash of its state.
+/// An object's description, the names that a statement could use to change it, and a hash of its state.
 type Entry = (String, Vec<String>, i64);
 
 struct Snapshot<T> {
     state: T,
     taken: Instant,
-    /// A change that is not in `state` is logged at or after this time.
+    /// Any change that `state` does not include is logged at or after this time.
     since_ms: i64,
 }
 
-/// A change that may still have its statement in the unread part of the log.
+/// A change whose statement may still be in the unread part of the log.
 struct Difference {
     object: String,
     tenant: Option<TenantId>,
@@ -61,7 +61,8 @@ pub(super) struct Comparison {
     inside: BTreeMap<TenantId, Snapshot<(i64, String)>>,
     turns: RoundRobin,
     differences: Vec<Difference>,
-    /// The log must be read up to this time, by PostgreSQL's clock and by the agent's, before they are judged.
+    /// When the differences were found, by PostgreSQL's clock and the agent's.
+    /// They wait until the log is read that far.
     until: Option<(i64, Instant)>,
 }
 
@@ -91,7 +92,7 @@ impl Comparison {
         if !self.differences.is_empty() {
             let now_ms: i64 = sqlx::query_scalar(NOW).fetch_one(&mut session).await?;
             self.until = Some((now_ms, Instant::now()));
-            // Its login is a line after that time.
+            // A new login writes a log line after that time, so that the collector gets past it.
             host.server().control("postgres").await?;
         }
         host.server().release("postgres", session).await;
@@ -142,7 +143,8 @@ impl Comparison {
         if self.inside.get(tenant).is_none_or(|before| before.state != state) {
             host.auditing().names.add(catalog_names(&mut session).await?);
         }
-        // A restore replaces the database, and a migration's DO blocks are not logged without pgaudit.
+        // Skip a database that a restore replaced, or that a step ran on:
+        // a migration's DO blocks are logged only by pgaudit.
         if let Some(before) = self.inside.get(tenant)
             && before.state.0 == state.0
             && before.state.1 != state.1
@@ -159,7 +161,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns how many differences still wait for the log.
+    /// Reports the differences that the log does not explain. Returns how many must wait until more of the log is read.
     pub(super) fn report(&mut self, auditing: &Auditing) -> usize {
         let mut shared = auditing.shared.lock();
         let is_read = |(until_ms, at): (i64, Instant)| {

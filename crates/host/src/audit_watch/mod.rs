@@ -1,4 +1,4 @@
-//! Checks that PostgreSQL still logs what the audit needs, and gives superusers and personal logins their settings.
+//! Checks PostgreSQL's logging settings, and turns on statement logging for superusers and personal logins.
 
 mod catalog;
 
@@ -30,7 +30,7 @@ const NAMED_MAX: usize = 5;
 /// The last line for each setting in postgresql.conf and in the file of `ALTER SYSTEM`.
 const IN_FILES: &str = "SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, '') FROM pg_file_settings \
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
-/// Settings of roles and databases, except the audit's own, which are `$1` and `$2`, and one of the login of a move.
+/// Logging settings on roles and databases. Skips Reeve's own: `$1`, `$2`, and `pgaudit.role` on a move's login.
 const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
         coalesce('role ' || r.rolname, 'database ' || d.datname, 'every role') \
     FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, \
@@ -46,7 +46,7 @@ const HAS_AUDITED_TABLES: &str = "SELECT EXISTS (SELECT FROM pg_shdepend WHERE r
 /// Work that waits for a tenant's lock.
 pub type Work<'a> = BoxFuture<'a, Result<(), Error>>;
 
-/// What the comparison of catalogs needs from the executor of steps, whose changes are expected.
+/// Lets the catalog comparison coordinate with the step executor, whose changes are expected.
 pub trait TenantLocks: Send + Sync {
     /// Tenants on which a step ran at any time after `since`.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
@@ -55,7 +55,7 @@ pub trait TenantLocks: Send + Sync {
     fn while_no_step_runs<'a>(&'a self, tenant: &'a TenantId, work: Work<'a>) -> Work<'a>;
 }
 
-/// Looks for what the log cannot show.
+/// Detects changed logging settings and catalog changes that are missing from the log.
 pub struct Watcher {
     host: Host,
     locks: Arc<dyn TenantLocks>,
@@ -91,7 +91,7 @@ impl Watcher {
             }
             self.report_unlogged_changes();
             if timeout(CHECK_EVERY.min(compare_every), mode.changed()).await.is_ok() {
-                // What another primary changes is in that member's log.
+                // Start afresh after a change of mode: another primary's statements are only in that member's log.
                 (compared, self.logged_roles) = (None, BTreeSet::new());
                 self.comparison.forget_snapshots();
             }
@@ -145,7 +145,7 @@ impl Watcher {
         self.wrong = wrong;
 
         if host.mode() == Mode::Primary && !unlogged.is_empty() {
-            // It must not wait for a standby.
+            // This commit must not wait for a standby.
             let mut statements = vec!["SET LOCAL synchronous_commit = local".to_owned()];
             statements.extend(unlogged.iter().flat_map(|(role, _)| roles::log_every_statement(role)));
             host.server().in_one_transaction("postgres", &statements).await?;
@@ -176,7 +176,7 @@ async fn wrong_settings(host: &Host) -> Result<BTreeSet<String>, Error> {
     Ok(wrong)
 }
 
-/// PostgreSQL would write to a removed file until its next rotation.
+/// Reopens the log if its file was removed. PostgreSQL would otherwise write to that file until its next rotation.
 async fn reopen_removed_log(host: &Host) -> Result<(), Error> {
     let data_dir = &host.settings().data_dir;
     let current = std::fs::read_to_string(data_dir.join("current_logfiles")).unwrap_or_default();
@@ -190,7 +190,7 @@ async fn reopen_removed_log(host: &Host) -> Result<(), Error> {
     Ok(())
 }
 
-/// The health check reports a server that does not answer.
+/// Logs only at debug level, because the health check already reports an unresponsive server.
 fn log_failure<E: std::fmt::Debug>(result: Result<Result<(), Error>, E>) {
     if !matches!(result, Ok(Ok(()))) {
         debug!(error = ?result.map(Result::err), "a check of PostgreSQL's auditing failed");

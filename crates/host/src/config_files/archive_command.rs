@@ -7,15 +7,16 @@ use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, STANZA};
 
 use crate::installation::Installation;
 
-/// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
+/// PostgreSQL archives its WAL while either file exists. There are two, so that losing one discards no WAL.
+/// Each holds the repository's name.
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
 /// Holds the repository's path on one line, and is empty for a bucket.
 pub(crate) const REPOSITORY_FILE: &str = "repository";
-/// pgBackRest writes from inside a repository's folder, and by this path. If the store is unmounted meanwhile, the
-/// folder's own path leads to the empty mount point, where pgBackRest would create it again and report success.
+/// The path by which pgBackRest writes to a folder repository, after changing into it. With the repository's own
+/// path, pgBackRest would recreate it in the empty mount point of an unmounted store, and report success.
 pub(crate) const WORKING_FOLDER: &str = "/proc/self/cwd";
 
-/// The folder of the configuration with which this server archives.
+/// The folder that holds this server's pgBackRest configuration for archiving.
 pub(crate) fn folder(installation: &Installation) -> PathBuf {
     installation.work_folder().join("archive")
 }
@@ -44,7 +45,7 @@ pub(crate) fn shell_quote(path: &Path) -> String {
     format!("'{}'", path.replace('\'', r"'\''").replace('%', "%%"))
 }
 
-/// A path as pgBackRest takes it.
+/// An absolute path, as pgBackRest requires.
 pub(crate) fn absolute(path: &Path) -> Result<String, Error> {
     Ok(pgbackrest::absolute(path)?.display().to_string())
 }

@@ -82,8 +82,8 @@ impl ConfigFiles {
         self.hba.write_file()
     }
 
-    /// The caller holds [`ConfigFiles::lock`], so that the isolation check does not see the file half way through a
-    /// change.
+    /// Writes postgresql.conf. The caller holds [`ConfigFiles::lock`], so that the isolation check does not see the
+    /// file halfway through a change.
     pub(crate) fn write_conf(&self) -> Result<(), Error> {
         let path = self.installation.settings.data_dir.join("postgresql.conf");
         Ok(self.installation.owner.file(&path, self.conf().as_bytes())?)
@@ -240,7 +240,7 @@ impl ConfigFiles {
         written
     }
 
-    /// Raises `wal_keep_size`, or with 0 puts it back. Repeat it after an error.
+    /// Raises `wal_keep_size`; 0 restores the usual value. Call it again after an error.
     pub(crate) async fn set_kept_wal_mb(&self, megabytes: u64) -> Result<(), Error> {
         let kept = &self.members.kept_wal_mb;
         if kept.load(Ordering::SeqCst) == megabytes {
@@ -262,7 +262,7 @@ impl ConfigFiles {
         self.hba.update_lock.lock().await
     }
 
-    /// Has PostgreSQL take new certificate files.
+    /// Installs new certificate files, and has PostgreSQL reload them.
     pub async fn reload_tls(&self) -> Result<(), Error> {
         // Keep other tasks from restoring the previous files meanwhile.
         let _guard = self.hba.update_lock.lock().await;
@@ -274,7 +274,8 @@ impl ConfigFiles {
         Ok(())
     }
 
-    /// Restarts nothing: settings that this changes show as pending. Repeat it after an error.
+    /// Updates the settings for change streams without a restart, so they may show as pending.
+    /// Call it again after an error.
     pub(crate) async fn set_has_streams(&self, has_streams: bool) -> Result<(), Error> {
         if self.tuning.has_streams() == has_streams {
             return Ok(());

@@ -24,7 +24,8 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     blocking(|| write.write(bytes))
 }
 
-/// Runs work that waits for the disk. The runtime's other tasks, such as the heartbeats, move to another thread meanwhile.
+/// Runs work that waits for the disk. The runtime's other tasks, such as the heartbeats,
+/// move to another thread meanwhile.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -43,8 +44,8 @@ pub fn sync_file_system(folder: &Path) -> io::Result<()> {
     Ok(blocking(|| rustix::fs::syncfs(&folder))?)
 }
 
-/// Reads a JSON state file. A damaged one is renamed to `NAME.damaged` and counts as missing, so the caller must not
-/// take a missing file for proof that there was none. `format` is the newest that this release knows of the file.
+/// Reads a JSON state file. A damaged file is renamed to `NAME.damaged` and counts as missing, so `None` does not
+/// prove that the file never existed. `format` is the newest version of the file that this release can read.
 pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::Result<Option<T>> {
     #[derive(Deserialize)]
     struct Header {
@@ -106,7 +107,8 @@ pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// The free bytes of a folder's disk, if they are under 1 GiB and under a twentieth of it. A full disk stops every tenant.
+/// The free bytes of a folder's disk, if they are under 1 GiB and under a twentieth of it.
+/// A full disk stops every tenant.
 pub fn low_space(folder: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let free = disk.f_bavail * disk.f_frsize;
@@ -137,7 +139,7 @@ mod tests {
         assert_eq!(fs::read(at("vn-1.records")).unwrap(), b"ours");
         assert!(fs::symlink_metadata(at("vn-1.records")).unwrap().is_file());
         assert_eq!(mode(&at("vn-1.records")), 0o600);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4, "no draft is left");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4, "no temporary file is left");
     }
 
     #[test]

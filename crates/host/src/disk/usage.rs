@@ -8,13 +8,13 @@ use reeve_domain::group::usage::disk::{Disk, Purpose, Trend, default_min_free};
 use reeve_domain::values::Name;
 use tokio::task::JoinHandle;
 
-/// For all disks together. A network file system that does not answer blocks its thread indefinitely.
+/// The timeout for measuring all disks. An unresponsive network file system blocks its thread indefinitely.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Measures the disks of the data directory, the WAL and the stores.
 pub struct Disks {
     data_dir: PathBuf,
-    /// 0: by the disk's size.
+    /// The threshold for low space. 0: it is derived from the disk's size.
     min_free_bytes: u64,
     began: Instant,
     watched: BTreeMap<Purpose, Watched>,
@@ -23,7 +23,7 @@ pub struct Disks {
 #[derive(Default)]
 struct Watched {
     trend: Trend,
-    /// No other call is made while this one has not returned.
+    /// The running measurement. No other is started until it returns.
     call: Option<JoinHandle<Option<(u64, u64)>>>,
 }
 
@@ -37,11 +37,11 @@ impl Disks {
         }
     }
 
-    /// One that cannot be read has the size 0.
+    /// Measures every disk. A disk that cannot be read is reported with size 0.
     pub async fn measure(&mut self, store_folders: &HashMap<String, String>) -> Vec<Disk> {
         let mut folders = BTreeMap::from([
             (Purpose::Data, self.data_dir.clone()),
-            // It may be a link to another disk.
+            // `pg_wal` may be a link to another disk.
             (Purpose::Wal, self.data_dir.join("pg_wal")),
         ]);
         for (name, path) in store_folders {

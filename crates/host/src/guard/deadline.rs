@@ -20,7 +20,7 @@ pub(super) struct DeadlineFile {
     file: File,
     /// The format and the boot id.
     prefix: String,
-    /// A line of this boot has been read, so anything else is damage and not a leftover.
+    /// A line from this boot has been read. Any other content is then damage, and not left from an earlier boot.
     has_line: AtomicBool,
 }
 
@@ -44,7 +44,7 @@ impl DeadlineFile {
         self.file.write_all_at(self.line(millis).as_bytes(), 0)
     }
 
-    /// A line of this boot that is damaged, as by a concurrent write, is an error.
+    /// Reads the deadline. Fails if this boot's line is damaged, for example by a concurrent write.
     pub(super) fn read(&self) -> io::Result<Option<Duration>> {
         let mut bytes = [0; BYTES_MAX];
         let length = self.file.read_at(&mut bytes, 0)?;

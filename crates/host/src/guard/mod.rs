@@ -1,4 +1,5 @@
-//! The guard: a small process that stops PostgreSQL when the primary's lease expires, even if the agent is dead or frozen.
+//! The guard: a small process that stops PostgreSQL when the primary's lease expires,
+//! even if the agent is dead or frozen.
 //!
 //! ```text
 //! agent ── arm, disarm ─► guard.deadline ◄── reads every 25 ms ── guard ── SIGQUIT, SIGKILL ─► PostgreSQL
@@ -32,7 +33,7 @@ use self::deadline::DeadlineFile;
 
 /// PostgreSQL gets SIGQUIT this long before the deadline.
 pub const QUIT_BEFORE: Duration = Duration::from_millis(500);
-/// What is left of it gets SIGKILL this long before the deadline.
+/// Its remaining processes get SIGKILL this long before the deadline.
 pub const KILL_BEFORE: Duration = Duration::from_millis(200);
 
 const SUBCOMMAND: &str = "guard";
@@ -129,7 +130,7 @@ struct Launcher {
 }
 
 impl Launcher {
-    /// Returns once a guard holds the lock. `None`: one held it already.
+    /// Returns once a guard holds the lock. `None` if a guard was already running.
     fn spawn_unless_running(&self) -> io::Result<Option<Child>> {
         if !try_lock(&self.lock)? {
             return Ok(None);
@@ -186,7 +187,7 @@ impl Launcher {
     }
 }
 
-/// Reading must not wait for a stalled disk to record the access time.
+/// Opens the file without access time updates, so that a read never waits for a stalled disk.
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)

@@ -45,7 +45,7 @@ pub fn is_postgres_alive(data_dir: &Path) -> io::Result<bool> {
     Ok(signal_all(data_dir, None)? > 0)
 }
 
-/// Returns how many processes the instance has. One that cannot be signalled does not spare the others.
+/// Signals every process of the instance, and returns how many there are. A failure for one does not stop the rest.
 pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<usize> {
     let data_dir = DataDir::of(data_dir)?;
     let (mut count, mut failure) = (0, None);
@@ -64,7 +64,7 @@ pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<
     failure.map_or(Ok(count), |error| Err(error.into()))
 }
 
-/// The descriptor stays with one process, so checking after opening it rules out a reused id.
+/// Opens a pidfd and only then checks the process, so that the signal cannot reach another process that reused the pid.
 fn send(pid: Pid, data_dir: &DataDir, signal: Signal) -> Result<(), Errno> {
     let process = pidfd_open(pid, PidfdFlags::empty())?;
     match belongs(pid, data_dir) {
@@ -73,7 +73,7 @@ fn send(pid: Pid, data_dir: &DataDir, signal: Signal) -> Result<(), Errno> {
     }
 }
 
-/// A zombie has no working directory, and so does not count.
+/// Whether the process belongs to the instance. A zombie has no working directory, and so does not.
 fn belongs(pid: Pid, data_dir: &DataDir) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let name = fs::read(process.join("comm")).unwrap_or_default();

@@ -13,7 +13,7 @@ use super::processes::signal_all;
 use super::{KILL_BEFORE, LOCK_FILE, QUIT_BEFORE, SUBCOMMAND, lock, now, open, try_lock};
 
 const POLL: Duration = Duration::from_millis(25);
-/// Between two searches for processes while none is expected.
+/// How often the guard checks whether it can exit, which may search `/proc`.
 const SEARCH_EVERY: Duration = Duration::from_millis(250);
 
 /// Runs the guard if this process was started as one.
@@ -58,7 +58,8 @@ fn run(agent_dir: &Path, postgres_dir: &Path) -> io::Result<()> {
         if time >= next_search {
             next_search = time + SEARCH_EVERY;
             if is_finished(&file, postgres_dir) {
-                // Before the other lock: the next agent must not take this process for its guard.
+                // Release this lock before the deadline file's,
+                // or the next agent would mistake this process for its guard.
                 return lock(&own_lock, FlockOperation::Unlock);
             }
         }
@@ -87,13 +88,14 @@ fn fence(file: &DeadlineFile, postgres_dir: &Path) {
         has_found = true;
         std::thread::sleep(POLL);
     }
-    // Only now, because writing to a full pipe blocks.
+    // Log only after stopping PostgreSQL, because writing to a full pipe blocks.
     if has_found {
         log("the primary's lease expired, so PostgreSQL was stopped");
     }
 }
 
-/// Whether the agent is gone and there is nothing to guard. If so, the lock that keeps a new agent waiting stays held.
+/// Whether the agent is gone and there is nothing to guard. If so, this keeps the deadline file locked, which makes
+/// a new agent wait until the guard has exited.
 fn is_finished(file: &DeadlineFile, postgres_dir: &Path) -> bool {
     if !try_lock(file.as_file()).unwrap_or(false) {
         return false;

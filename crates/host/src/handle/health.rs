@@ -65,7 +65,7 @@ impl Host {
 
     async fn query_health(&self) -> Result<ServerHealth, Error> {
         self.server.close_old_sessions();
-        // PostgreSQL logs every connection, so a new one is opened only when it is in doubt whether that would succeed.
+        // PostgreSQL logs every connection, so open a new one only if the postmaster does not appear ready.
         let mut session = match self.postmaster.is_ready() {
             true => self.server.acquire("postgres").await?,
             false => self.server.control("postgres").await?,
@@ -80,7 +80,7 @@ impl Host {
         .fetch_one(&mut session)
         .await?;
         let version: String = row.try_get(0)?;
-        // "15.18 (Debian 15.18-0+deb12u1)": the number is what others compare.
+        // Of "15.18 (Debian 15.18-0+deb12u1)", report only the number, so that versions can be compared.
         let version = version.split_whitespace().next().unwrap_or_default().to_owned();
         let (identifier, connections): (String, i64) = (row.try_get(1)?, row.try_get(2)?);
         *self.facts.lock() = Some((version.clone(), identifier.clone()));

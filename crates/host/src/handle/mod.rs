@@ -86,7 +86,7 @@ impl Host {
         let host = Host::new(Installation::open(settings, may_be_standby).await?, tasks).await?;
         audit_log::prepare(host.settings());
         host.installation.prepare_socket_dir().await?;
-        // Before anything takes the process id in them for the postmaster.
+        // Do this early, before the pid in a stale lock file is mistaken for the postmaster's.
         leftovers::remove_stale_locks(host.settings());
         // Old logs may be what fills the disk.
         host.prune_logs();

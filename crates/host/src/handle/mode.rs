@@ -13,15 +13,15 @@ impl Host {
         self.hba.mode()
     }
 
-    /// Changes only when the mode does.
+    /// A receiver that is notified only when the mode changes.
     pub fn watch_mode(&self) -> watch::Receiver<Mode> {
         self.hba.mode.subscribe()
     }
 
     /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat; repeat it after an error.
     ///
-    /// Only becoming the primary needs PostgreSQL to answer. Before that, await `Admission::wait_for`: from then on,
-    /// only steps change tenants' allowlists here.
+    /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Await `Admission::wait_for` before that change,
+    /// because a primary no longer copies allowlists from the registry: only steps change them.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
             self.desired_logins.take_from_catalog(&self.server).await?;
@@ -37,8 +37,8 @@ impl Host {
         written
     }
 
-    /// Runs `work` until it ends, or the instance stops being the primary. `None`: it is not the primary, or was not
-    /// throughout.
+    /// Runs `work` while the instance is the primary. Returns `None` if it is not the primary, or stops being the
+    /// primary before `work` ends.
     pub async fn while_primary<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut mode = self.watch_mode();
         if *mode.borrow_and_update() != Mode::Primary {

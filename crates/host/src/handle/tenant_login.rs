@@ -39,7 +39,7 @@ impl Host {
             return Ok(connect(&as_agent).await?);
         }
         match connect(&options).await.map_err(Error::from) {
-            // It may have been blocked meanwhile, or PostgreSQL has not reloaded since the block was lifted.
+            // The tenant may have just been blocked, or PostgreSQL has not reloaded since the block was lifted.
             Err(error) if error.code() == NOT_ADMITTED => connect(&as_agent).await.map_err(|_| error),
             opened => opened,
         }

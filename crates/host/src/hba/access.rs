@@ -1,4 +1,4 @@
-//! Which tenants the registry admits, and the part of that which is saved.
+//! Tracks which tenants the registry admits, and saves that for restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,18 +30,18 @@ impl Blocked {
     }
 }
 
-/// What must still hold after a restart without the registry.
+/// The admission state that must survive a restart while the registry is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedAccess {
     format: u32,
     pub blocked: Blocked,
-    /// The instance has been a standby since it last was the primary, so its allowlists are copies of the registry's.
-    /// Otherwise steps write them, and the registry learns of a step's result only afterwards.
+    /// The allowlists are copies of the registry's, because the instance has been a standby since it was last primary.
+    /// If false, steps write them, and the registry learns of each change only afterwards.
     pub follows_registry: bool,
 }
 
 impl SavedAccess {
-    /// The file is written only once a tenant has been blocked. Without it, `is_admitted` decides for each of `tenants`.
+    /// Reads the file, which exists only once a tenant has been blocked. If it is missing, asks `is_admitted` instead.
     pub(super) fn read(
         folder: &Path,
         tenants: &Allowlists,
@@ -69,7 +69,7 @@ mod tests {
     use crate::{hba, release_data};
 
     #[test]
-    fn the_files_of_releases_open() {
+    fn files_written_by_earlier_releases_open() {
         for release in release_data::RELEASES {
             let folder = release_data::agent_folder(release, "vn-1");
             let saved =

@@ -113,7 +113,7 @@ impl HbaProbe {
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => 0,
                 read => read?,
             };
-            // A TLS listener answers plain text with an alert, which is no message of PostgreSQL's.
+            // A TLS listener responds to plain text with a TLS alert, which is not a PostgreSQL message.
             if read == 0 || received.len() > ANSWER_BYTES_MAX || received.first() == Some(&TLS_ALERT) {
                 return Ok(None);
             }

@@ -45,7 +45,7 @@ pub struct HbaRules {
 pub(crate) struct Writer {
     /// The registry's latest answer.
     listed: Option<Allowlists>,
-    /// The instance may have had tenants, and their file is gone. The registry's next answer fills it.
+    /// The allowlists file is missing, though the instance may have tenants. The registry's next answer restores it.
     are_allowlists_lost: bool,
     is_save_due: bool,
     has_save_failed: bool,
@@ -54,10 +54,10 @@ pub(crate) struct Writer {
 
 const ALLOWLISTS_FILE: &str = "doors.json";
 pub(crate) const IN_FORCE_MAX: Duration = Duration::from_secs(10);
-/// By the server's clock, in microseconds.
+/// The server's current time, in microseconds.
 const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
-/// When the postmaster that forked this session loaded its files. Only a new session shows that, and only until it
-/// reloads them itself.
+/// When the postmaster last loaded its configuration files. Query it in a new session: an older one shows the time
+/// of its own last reload.
 const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -140,11 +140,12 @@ impl HbaRules {
         self.access.lock().blocked.contains(tenant)
     }
 
-    /// Applies the registry's answer. The allowlists count only on an instance that is or was last a standby: on a
-    /// primary the answer may be older than what a step has just done, and may lack tenants after a restore.
+    /// Applies the registry's answer. Its allowlists are used only on an instance that is or was last a standby. On a
+    /// primary they may be older than a step's latest change, and may lack tenants after a restore of the registry.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
-        // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
+        // A blocked tenant stays blocked if the answer omits it,
+        // as during its deletion or after a restore of the registry.
         let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.allowlist_of(id).is_some();
         blocked.tenants.extend(self.blocked().tenants.into_iter().filter(is_unlisted));
         if std::mem::take(&mut writer.are_allowlists_lost) && !allowlists.is_empty() {
@@ -196,7 +197,8 @@ impl HbaRules {
         }
     }
 
-    /// A full disk under the agent must stop neither a fence nor a promotion, so a failure to save is only logged.
+    /// Writes pending changes. A failure to save the state is only logged:
+    /// a full disk must not stop a fence or a promotion.
     fn flush(&self, writer: &mut Writer) -> Result<(), Error> {
         if writer.is_save_due {
             let saved = self.save();
@@ -312,7 +314,8 @@ impl HbaRules {
         self.write_file()?;
         let checked = self.check_and_reload().await;
         let _writer = disk::lock(&self.writer);
-        // The former file must not bring back an earlier mode, or admit a tenant that was blocked since.
+        // Restore the old file only if that neither brings back an earlier mode nor admits a tenant
+        // that was blocked since.
         if checked.is_err() && access == (self.mode(), self.blocked()) {
             self.installation.owner.file(&path, &before)?;
         }

@@ -21,7 +21,7 @@ impl Installation {
     }
 }
 
-/// Only simple values such as numbers are exact. The last line for a name wins.
+/// Parses the file. Only simple values such as numbers are parsed exactly. The last line for a name wins.
 fn parse(text: &str) -> BTreeMap<String, String> {
     let is_separator = |c: char| c.is_whitespace() || c == '=' || c == '\'';
     let settings = text.lines().filter_map(|line| {

@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::Installation;
 
-/// For a new instance, newest first.
+/// The major versions that a new instance can use, newest first.
 const VERSIONS: [&str; 4] = ["18", "17", "16", "15"];
 
 /// Returns the directory of `initdb` and `postgres`. `version` is the content of `PG_VERSION`, if the instance exists.

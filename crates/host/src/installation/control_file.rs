@@ -27,7 +27,7 @@ pub(crate) struct RaisedLimit {
 }
 
 impl ControlFile {
-    /// Those of these settings that are too small for a standby.
+    /// The settings in `values` that are too small for a standby.
     pub(crate) fn limits_above(&self, values: &BTreeMap<String, String>) -> Vec<RaisedLimit> {
         let limits = SHARED_LIMITS.into_iter().filter_map(|(name, label, default)| {
             Some(RaisedLimit {
@@ -70,7 +70,7 @@ impl Installation {
         let output = command.output().await?;
         let (text, errors) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        // A read during a write fails the checksum, which is only a warning.
+        // A read during a write fails the checksum, for which pg_controldata only prints a warning.
         if !output.status.success() || text.contains("CRC") || errors.contains("CRC") {
             let message = format!("pg_control cannot be read or fails its checksum: {}", errors.trim());
             return Err(Error::retry("CONTROL_FILE", message));

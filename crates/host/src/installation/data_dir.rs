@@ -61,7 +61,7 @@ impl Installation {
         inspect(&self.settings.data_dir, true).map(drop)
     }
 
-    /// Call before creating an instance. A new one would pass for the one that had the tenants.
+    /// Refuses to create an instance if the agent has tenants on record: their data directory is then missing.
     pub(crate) fn check_nothing_is_missing(&self, file_with_tenants: Option<PathBuf>) -> Result<(), Error> {
         let Some(file) = file_with_tenants else {
             return Ok(());
@@ -82,8 +82,8 @@ fn is_ours(data_dir: &Path) -> io::Result<bool> {
     if read("postgresql.conf")?.starts_with(HEADER) || read("pg_hba.conf")?.starts_with(HEADER) {
         return Ok(true);
     }
-    // The first start ended before these files were written, or someone has replaced both. Then the agent's superuser
-    // identifies the instance: global/1260 is pg_authid, which initdb writes early.
+    // The first start ended before these files were written, or both were replaced by hand. Look for the agent's
+    // superuser instead: global/1260 is pg_authid, which initdb writes early.
     let role = b"ctl_agent\0";
     let may_be_ours = was_never_started(data_dir) || data_dir.join("reeve_server.crt").exists();
     Ok(may_be_ours && read("global/1260")?.windows(role.len()).any(|name| name == role))
@@ -93,7 +93,7 @@ fn was_never_started(data_dir: &Path) -> bool {
     !data_dir.join("postmaster.opts").exists()
 }
 
-/// initdb creates the third database, `postgres`, last.
+/// Whether only the two template databases exist. initdb creates the third database, `postgres`, last.
 fn has_only_templates(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join("base")).is_ok_and(|databases| databases.count() <= 2)
 }

@@ -17,7 +17,7 @@ use reeve_database::server::settings::SessionSettings;
 use super::binaries;
 use super::os_user::{OsUser, user_of};
 
-/// In characters.
+/// The maximum length of a reason, in characters.
 const REASON_MAX: usize = 500;
 /// PostgreSQL cuts an `application_name` after this many bytes.
 const APPLICATION_NAME_MAX: usize = 63;
@@ -46,7 +46,8 @@ pub fn person() -> String {
     let by_sudo = env::var("SUDO_USER").ok();
     let by_sudo = by_sudo.filter(|user| !["", "root"].contains(&user.as_str()));
     by_sudo.unwrap_or_else(|| {
-        // The kernel keeps it through `su` and nested uses of sudo. The highest number means that there was no login.
+        // The kernel keeps the login uid through `su` and nested uses of sudo.
+        // The highest number means that there was no login.
         let logged_in = fs::read_to_string("/proc/self/loginuid").unwrap_or_default();
         let logged_in = logged_in.trim().parse().ok().filter(|uid| *uid != u32::MAX);
         let uid = logged_in.unwrap_or_else(|| rustix::process::getuid().as_raw());
@@ -56,8 +57,8 @@ pub fn person() -> String {
 
 /// Writes the reason to PostgreSQL's log, and prepares the person's session.
 ///
-/// Refuses a database that a move has closed or frozen. A read-only session would not do: PostgreSQL 15 lets it change
-/// large objects.
+/// Refuses a database that a move has closed or frozen. Even a read-only session is unsafe there, because
+/// PostgreSQL 15 lets it change large objects.
 pub async fn prepare(
     instance: &Instance<'_>,
     database: &str,
@@ -136,7 +137,7 @@ fn data_version(data_dir: &Path) -> anyhow::Result<String> {
 }
 
 fn application_name(person: &str) -> String {
-    // Usual names stay readable in pg_stat_activity, and take less room.
+    // Encode few characters, so that usual names stay short and readable in pg_stat_activity.
     const ENCODED: &percent_encoding::AsciiSet =
         &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'@');
     let mut name = format!("{EMERGENCY_SESSION}{}", utf8_percent_encode(person, ENCODED));
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_survives_the_application_name() {
+    fn a_name_round_trips_through_application_name() {
         for person in ["ann", "ann.le@example.org", "CORP\\ann le", "ngọc"] {
             let name = application_name(person);
             assert!(name.is_ascii() && !name.contains(' '), "{name}");

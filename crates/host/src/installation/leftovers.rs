@@ -1,6 +1,7 @@
-//! Removes what a power cut leaves behind and PostgreSQL does not start with.
+//! Removes files that a power cut leaves behind and that would keep PostgreSQL from starting.
 //!
-//! PostgreSQL refuses a lock file that is empty or damaged, or whose process id another process of its user has now.
+//! PostgreSQL refuses to start if a lock file is empty or damaged, or if its pid now belongs to another process of
+//! the same user.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,10 @@ use super::settings::HostSettings;
 use crate::disk::{read_if_there, write_durably};
 use crate::guard::is_postgres_alive;
 
-/// Names the data directory, which was empty, for as long as `initdb` runs in it.
+/// This file exists while `initdb` runs in a data directory that was empty, and holds that directory's path.
 const INITDB_MARKER: &str = "initdb-running";
 
-/// Removes the instance's lock files, unless one of its processes exists. After a failure PostgreSQL judges them itself.
+/// Removes the instance's lock files, unless one of its processes exists. A failure is only logged.
 pub(crate) fn remove_stale_locks(settings: &HostSettings) {
     let socket_lock = settings.socket_dir.join(format!(".s.PGSQL.{}.lock", settings.port));
     if let Err(error) = remove_locks(&settings.data_dir, &socket_lock) {
@@ -63,7 +64,7 @@ pub(crate) fn undo_interrupted_initdb(settings: &HostSettings) -> io::Result<()>
     let Some(named) = read_if_there(&marker(settings))? else {
         return Ok(());
     };
-    // A start leaves the first file, and a base backup has the second.
+    // Starting the server creates `postmaster.opts`, and a base backup contains `backup_label`.
     let is_used = ["postmaster.opts", "backup_label"].iter().any(|name| data_dir.join(name).exists());
     if named == data_dir.as_os_str().as_bytes() && data_dir.exists() && !is_used {
         for entry in fs::read_dir(data_dir)? {

@@ -50,7 +50,7 @@ impl Installation {
         Ok(())
     }
 
-    /// Those that have its messages, newest first.
+    /// PostgreSQL's JSON log files, newest first.
     pub(crate) fn json_logs(&self) -> io::Result<Vec<PathBuf>> {
         let paths = self.log_files()?.into_iter().map(|file| file.path);
         Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "json")).collect())
@@ -76,7 +76,7 @@ impl Installation {
         Ok(files)
     }
 
-    /// Where this member's log files wait while a rebuild copies the primary's.
+    /// Where this member's log files are kept during a rebuild, which copies the primary's log folder.
     pub(crate) fn logs_aside(&self) -> PathBuf {
         self.work_folder().join("log")
     }
@@ -107,7 +107,7 @@ impl Installation {
         format!("see {} and {}", self.startup_log().display(), folder.display())
     }
 
-    /// Why this postmaster exited, in its own words. Lines of other processes may hold tenants' data and are left out.
+    /// This postmaster's logged reason for exiting. Lines of other processes may hold tenants' data and are left out.
     pub(crate) fn start_failure(&self, pid: u32) -> String {
         #[derive(Deserialize)]
         struct Line {
@@ -139,7 +139,7 @@ impl Installation {
     }
 }
 
-/// Whether a name has the form of `log_filename`. Copies that someone made or compressed are not the agent's to delete.
+/// Whether a name has the form of `log_filename`. The agent must not delete an operator's copies or compressed logs.
 pub(crate) fn is_log_name(name: &str) -> bool {
     let shape = name.replace(|c: char| c.is_ascii_digit(), "0");
     matches!(shape.strip_prefix("postgresql-0000-00-00_000000."), Some("json" | "log"))

@@ -48,7 +48,7 @@ impl Installation {
     /// How the agent reaches the instance: over its socket, as the superuser.
     pub(crate) async fn connector(&self) -> Connector {
         let major = match self.data_version() {
-            // Whatever fills the directory later must fit the programs.
+            // There is no data yet. A later initdb or clone will have the programs' version.
             0 => self.major_version().await.unwrap_or_default().parse().unwrap_or(0),
             major => major,
         };
@@ -101,7 +101,7 @@ impl Installation {
         if !folder.exists() {
             owner.folder(folder, 0o755).map_err(|error| refused(error.to_string()))?;
         }
-        // Asked as that user, so that ACLs and the parent directories count.
+        // Test as PostgreSQL's user, so that ACLs and the parent directories count.
         let mut writable = self.command("/bin/sh");
         writable.args(["-c", r#"test -d "$0" && test -w "$0""#]).arg(folder);
         match writable.status().await {
@@ -118,7 +118,7 @@ impl Installation {
         self.settings.data_dir.join("standby.signal")
     }
 
-    /// A promotion removes the file.
+    /// Whether `standby.signal` exists. A promotion removes it.
     pub(crate) fn has_standby_signal(&self) -> bool {
         self.standby_signal().exists()
     }
@@ -131,7 +131,7 @@ impl Installation {
     }
 }
 
-/// Some distributions package a library separately, and PostgreSQL does not start if one is missing.
+/// Whether a library is installed. Some are packaged separately, and a missing one keeps PostgreSQL from starting.
 pub(crate) fn has_library(bin_dir: &Path, name: &str) -> bool {
     let is_in = |folder: &&str| bin_dir.join(folder).join(format!("{name}.so")).exists();
     ["../lib", "../lib/postgresql"].iter().any(is_in)

@@ -20,7 +20,7 @@ pub(crate) struct OsUser {
 const USER_DEFAULT: &str = "postgres";
 
 impl OsUser {
-    /// PostgreSQL refuses root: then it runs as the named user, or as "postgres".
+    /// Finds the user. PostgreSQL refuses to run as root, so under root it is `run_as`, or else "postgres".
     pub(crate) fn find(run_as: Option<&str>) -> Result<OsUser, Error> {
         let me = rustix::process::geteuid();
         if !me.is_root() {
@@ -59,7 +59,7 @@ impl OsUser {
 
     /// Atomically replaces a file that the instance owns.
     pub(crate) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        // Add to the extension: a certificate and its key differ only in theirs.
+        // Append to the extension instead of replacing it: a certificate's name and its key's differ only there.
         let draft = path.with_added_extension("draft");
         let write = AtomicWrite::new(path).temporary(draft).owner(self.ids);
         disk::blocking(|| write.write(bytes))
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_files_of_one_stem_are_written_side_by_side() {
+    fn two_files_with_the_same_stem_can_be_written_concurrently() {
         let folder = tempfile::tempdir().unwrap();
         let owner = OsUser { ids: None, name: String::new() };
         let write = |name: &str| {

@@ -1,7 +1,7 @@
 //! Repairs the unlogged sequences that a promotion leaves unreadable.
 //!
-//! A promotion resets each unlogged relation by copying its init fork from disk. Replay does not flush the init fork of a
-//! sequence, so a sequence that is newer than the last restartpoint becomes a page of zeros ("bad magic number").
+//! A promotion resets each unlogged relation by copying its init fork from disk. Replay does not flush the init fork of
+//! a sequence, so a sequence that is newer than the last restartpoint becomes a page of zeros ("bad magic number").
 
 use std::fs;
 use std::io::{self, Write};
@@ -66,7 +66,7 @@ fn is_zero_page(path: &Path) -> bool {
         && fs::read(path).is_ok_and(|page| page.iter().all(|byte| *byte == 0))
 }
 
-/// In place, so that the file keeps its owner.
+/// Overwrites the main fork in place, so that the file keeps its owner.
 fn copy_to_main_fork(init_fork: &Path) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).open(main_fork(init_fork))?;
     file.write_all(&fs::read(init_fork)?)?;

@@ -13,16 +13,16 @@ use reeve_domain::group::integrity::SERVER;
 
 use crate::handle::Host;
 
-/// Relations that a description of damage names.
+/// The most relations that a description of damage names.
 const NAMES_MAX: usize = 3;
 const ON_DISK: &str = "has damaged or missing pages";
 
 /// What a check found. It names relations and files, and never holds PostgreSQL's messages, which may quote a row.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// What has a damaged page or has lost its file.
+    /// The objects that have a damaged page or a missing file.
     pub on_disk: BTreeSet<String>,
-    /// What else has failed `amcheck`.
+    /// The other objects that failed `amcheck`.
     pub inconsistent: BTreeSet<String>,
     pub has_amcheck: bool,
     /// Why the check did not finish. What it found until then still counts.
@@ -79,7 +79,7 @@ async fn check_tenant(
             return Err(error);
         }
     };
-    // A file without a relation is what a dropped one, or a failed transaction, has left.
+    // Ignore a file without a relation: it is left from a dropped relation or a failed transaction.
     let with_damage = relations.iter().filter(|relation| damaged.contains(&relation.path));
     outcome.on_disk.extend(with_damage.map(|relation| relation.name.clone()));
     outcome.on_disk.extend(without_file(host, database, &relations).await?);
@@ -109,14 +109,15 @@ async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Re
     if missing.is_empty() {
         return Ok(Vec::new());
     }
-    // It may have been dropped or rewritten since it was listed.
+    // List again: a relation may have been dropped or rewritten meanwhile.
     let now = list(host.server(), database).await?.into_iter();
     let lost = now.filter(|relation| missing.contains(&relation.path));
     Ok(lost.map(|relation| relation.name).collect())
 }
 
 impl Outcome {
-    /// Whether a description names only damage that a standby's check can see, and leaves none out.
+    /// Whether a description is complete and names only damaged pages or missing files,
+    /// which a standby can also detect.
     pub fn is_only_on_disk(damage: &str) -> bool {
         damage.split("; ").all(|part| part.ends_with(ON_DISK))
     }

@@ -19,9 +19,9 @@ use crate::handle::Host;
 /// A relation is split into files of 1 GiB.
 const SEGMENT_PAGES: u32 = 131_072;
 const CHUNK_PAGES: u32 = 128;
-/// Of one file. More would not change the result.
+/// The most suspect pages to collect for one file. More would not change the result.
 const SUSPECTS_MAX: usize = 64;
-/// A write that a read has overlapped is over by then.
+/// The pause before an invalid page is read again, so that a concurrent write can finish.
 const REREAD_AFTER: Duration = Duration::from_millis(200);
 
 const IS_SUPPORTED: &str = "SELECT current_setting('data_checksums')::boolean \
@@ -119,7 +119,7 @@ fn segments(data_dir: &Path, folder: &str) -> io::Result<Vec<(Segment, u32)>> {
 }
 
 impl Segment {
-    /// The first of some pages that is damaged, unless the WAL restores it.
+    /// The first damaged page among `count` pages from `first`. It is only a suspect, because the WAL may restore it.
     fn suspect(&self, data_dir: &Path, first: u32, count: u32) -> io::Result<Option<u32>> {
         let mut buffer = vec![0; count as usize * PAGE_BYTES];
         let all = first..first + count;

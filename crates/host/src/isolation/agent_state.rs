@@ -1,6 +1,6 @@
 //! F5: entries for unknown tenants in the agent's own state files.
 //!
-//! An old disk can bring them back, and every start writes them into `pg_hba.conf` again.
+//! Restoring an old disk can bring them back, and every start then writes them into `pg_hba.conf` again.
 
 use std::collections::BTreeSet;
 

@@ -15,9 +15,9 @@ use crate::handle::Host;
 /// Settings from `ALTER SYSTEM`, which take precedence over the generated file.
 const OVERRIDES: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
-/// A group may set it, to a harmless value.
+/// A group may set this, but only to libraries that are allowed.
 const PRELOADED: &str = "shared_preload_libraries";
-/// They change when the group gets its first standby, or loses its last.
+/// Subjects of findings on settings that change when the group gets its first standby or loses its last.
 const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 
@@ -34,7 +34,7 @@ pub(super) async fn check(host: &Host, session: &mut PgConnection) -> Result<Vec
 async fn compare(host: &Host, session: &mut PgConnection) -> Result<Vec<ObservedFinding>, Error> {
     let wanted = host.config_files().wanted_settings();
     let names: Vec<&str> = wanted.iter().map(|(name, _)| *name).chain([PRELOADED]).collect();
-    // What a new session gets, and not what this one set for itself.
+    // Read the values that a new session gets, and not those that this session set for itself.
     let rows: Vec<(String, Option<String>)> =
         sqlx::query_as("SELECT name, reset_val FROM pg_settings WHERE name = ANY ($1)")
             .bind(&names)

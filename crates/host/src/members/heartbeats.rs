@@ -11,7 +11,7 @@ pub(crate) struct Heartbeats(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// Those since any other transaction took an id.
+    /// The ids of the latest unbroken run of heartbeats.
     ids: Range<u64>,
     /// Heartbeats that may have committed, and whose ids are not known yet.
     running: usize,
@@ -26,8 +26,8 @@ impl Heartbeats {
         Running(self.clone())
     }
 
-    /// Whether another transaction has ended between two values of `pg_current_snapshot()`. One that is mistaken for a
-    /// running heartbeat is found by the next call.
+    /// Whether a transaction other than a heartbeat ended between two values of `pg_current_snapshot()`. If such a
+    /// transaction is mistaken for a running heartbeat, the next call finds it.
     pub(crate) fn have_others_ended(&self, earlier: &str, later: &str) -> bool {
         let (Some((from, were_open)), Some((to, are_open))) = (parse(earlier), parse(later)) else {
             return true;

@@ -30,18 +30,18 @@ const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
     wal_receiver_timeout = '5s'\n";
-/// Followed by a number of megabytes. It comes after the usual value, and takes precedence.
+/// The line that raises `wal_keep_size`, without its number of megabytes. It overrides the usual value by coming later.
 const KEPT_WAL: &str = "# For WAL that the archive lacks.\nwal_keep_size = ";
-/// The feedback keeps the primary from removing catalog rows that a copied slot needs. A group's own value comes later
-/// in the file, and takes precedence.
+/// Settings for slot sync. `hot_standby_feedback` keeps the primary from removing catalog rows that a copied slot
+/// needs. A group's own value comes later in the file, and takes precedence.
 const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
 
-/// The functions are those that `pg_rewind` calls.
+/// The replication role's privileges, including the functions that `pg_rewind` calls.
 const GRANTS: &str = "GRANT CONNECT ON DATABASE postgres TO ctl_replicator; \
     GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
     pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO ctl_replicator";
 
-/// The part of an instance's configuration that follows from its place in the group. Empty for a group's only member.
+/// The settings that depend on an instance's role in its group. Empty for a group's only member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberSettings {
     /// The other members.
@@ -53,12 +53,12 @@ pub struct MemberSettings {
     pub syncs_slots: bool,
 }
 
-/// The instance's place in its group.
+/// The instance's role and peers in its group.
 pub struct Members {
     installation: Arc<Installation>,
     pub(crate) settings: Mutex<MemberSettings>,
     needed_wal_mb: AtomicU64,
-    /// The part of that for which this member has room.
+    /// How much of `needed_wal_mb` this member keeps, which its disk space may limit.
     pub(crate) kept_wal_mb: AtomicU64,
 }
 
@@ -75,7 +75,7 @@ impl Members {
         }
     }
 
-    /// How much WAL a member must keep to have all that the archive lacks. 0: no more than usual.
+    /// How much WAL a member must keep to cover everything that is not archived yet. 0: no more than usual.
     pub(crate) fn needed_wal_mb(&self) -> u64 {
         self.needed_wal_mb.load(Ordering::Relaxed)
     }
@@ -109,7 +109,7 @@ impl Members {
         }
     }
 
-    /// The common name in an agent's certificate is "agent NAME".
+    /// The lines of `pg_ident.conf` for the other members. The common name in an agent's certificate is "agent NAME".
     pub(crate) fn replication_ident_lines(&self) -> String {
         let line = |peer: &String| format!("members \"agent {peer}\" {REPLICATOR}\n");
         self.settings.lock().peers.iter().map(line).collect()

@@ -1,4 +1,4 @@
-//! Standbys as their primary sees them: their lag, and the role and addresses of those that the operator runs.
+//! Measures standbys' lag on the primary, and sets up access for the standbys that an operator runs.
 
 use std::time::Duration;
 
@@ -52,8 +52,8 @@ pub(crate) async fn lags(server: &Server, standbys: &StandbyConfig) -> Result<Ve
 
 /// Waits until everything committed so far would survive a failover.
 ///
-/// A commit is no proof of that: PostgreSQL reports success when its wait for the standbys is cancelled, and a
-/// repeated step finds the changes of such a commit already made.
+/// A successful commit does not prove that. PostgreSQL also reports success when its wait for the standbys is
+/// cancelled, and a retried step then finds its changes already made and commits nothing.
 pub async fn wait_for_quorum(server: &Server) -> Result<(), Error> {
     let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
     let flushed: String = flushed.fetch_one(server).await?;

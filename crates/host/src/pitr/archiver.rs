@@ -24,10 +24,10 @@ pub(super) async fn run(pitr: Pitr) {
     let host = &pitr.host;
     let mut mode = host.watch_mode();
     loop {
-        // An agent that restarts is closed for a moment, while PostgreSQL archives on.
+        // A restarting agent is briefly in `Mode::Closed`. PostgreSQL must keep archiving through that.
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
         *pitr.archive.lock() = keep::Archive::Unknown;
-        // If this member is promoted later, the group may have another repository by then.
+        // Stop archiving: by the time this member is promoted again, the group may have another repository.
         if has_ended || host.mode() == Mode::Standby {
             wal::stop_archiving(host);
         }
@@ -37,7 +37,7 @@ pub(super) async fn run(pitr: Pitr) {
     }
 }
 
-/// Without the registry, it goes on with the repository that it has.
+/// Archives during one term as the primary. While the registry is unreachable, it keeps the current repository.
 async fn term(pitr: &Pitr) {
     let mut request = SyncWalArchiveRequest::default();
     while request.system_identifier == 0 {
@@ -84,7 +84,7 @@ async fn sync(pitr: Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchi
     Some(response.ok()?.into_inner())
 }
 
-/// Returns the last report about a repository that is no longer written.
+/// Switches to the repository that the registry names. Returns the final report about the previous one, if any.
 async fn follow(
     pitr: &Pitr,
     writer: &mut Option<Writer>,
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_archive_is_not_called_deleted_because_its_store_is_unmounted() {
+    async fn an_archive_in_an_unmounted_store_is_not_reported_as_deleted() {
         for (has_backups, proof) in [(true, "tenants"), (false, "instances")] {
             let mount_point = tempfile::tempdir().unwrap();
             let expired = WalRepository {
@@ -159,7 +159,7 @@ mod tests {
             let archive = mount_point.path().join("instances/vn-1.1.0");
             std::fs::create_dir(mount_point.path().join(proof)).unwrap();
             std::fs::create_dir_all(&archive).unwrap();
-            // The second time, the first report was lost.
+            // The second round is the retry after a lost report.
             for _ in 0..2 {
                 delete_folders(&expired).await.unwrap();
                 assert!(!archive.exists());

@@ -1,4 +1,4 @@
-//! Watches the WAL that waits for the archive: reports it while there is still room, and gives it up before the disk is full.
+//! Watches the backlog of unarchived WAL: reports it early, and discards it before it fills the disk.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -14,11 +14,11 @@ use crate::handle::Host;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A working archive can be this many segments behind.
 const USUAL_SEGMENTS: u64 = 2;
-/// So many segments are what fills a disk, even if the archive is working.
+/// On a nearly full disk, a backlog of this many segments is discarded at once, even if archiving works.
 const LARGE_SEGMENTS: u64 = 16;
-/// Fewer are given up only once the oldest has waited this long.
+/// A smaller backlog is discarded only once its oldest segment has waited this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
-/// What PostgreSQL may write until the discarded segments are gone. On a very small disk, a quarter of it.
+/// Space for the WAL written until the discarded segments are removed. Limited to a quarter of a very small disk.
 const RESERVE_BYTES: u64 = 8 * SEGMENT_BYTES;
 
 /// How long the archiver gets to mark the discarded segments as done.
@@ -35,7 +35,7 @@ struct Backlog {
     disk_bytes: u64,
 }
 
-/// Why WAL is piling up. On a small disk there is no time to wait until a mark is late.
+/// Why WAL is piling up, if it is. This detects it sooner than a late `Mark` would, which matters on a small disk.
 pub(super) async fn fault(host: &Host) -> Option<Error> {
     let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
     let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;
@@ -49,7 +49,7 @@ pub(super) async fn fault(host: &Host) -> Option<Error> {
     Some(archive_error(why))
 }
 
-/// Keeps the WAL that waits for a store, and gives it up before it fills the disk and so stops every tenant.
+/// Keeps unarchived WAL, and discards it before it fills the disk, which would stop every tenant.
 pub(super) async fn watch(pitr: Pitr) {
     let host = &pitr.host;
     let folder = host.settings().data_dir.join("pg_wal");
@@ -65,7 +65,7 @@ pub(super) async fn watch(pitr: Pitr) {
             );
             wal::stop_archiving(host);
             keep::update(host, archive, Some(0)).await;
-            // It wakes PostgreSQL's archiver.
+            // A reload wakes PostgreSQL's archiver.
             let _ = host.postmaster().signal_reload();
             if let Err(error) = release_discarded(host).await {
                 warn!(%error, "the discarded WAL stays on the disk until the next checkpoint");
@@ -74,7 +74,7 @@ pub(super) async fn watch(pitr: Pitr) {
     }
 }
 
-/// PostgreSQL reuses or deletes a segment only at a checkpoint, and the disk may be full before the next is due.
+/// Forces a checkpoint, since only that frees the discarded segments, and the disk may be full before the next one.
 async fn release_discarded(host: &Host) -> Result<(), Error> {
     let until = Instant::now() + DISCARD_TIMEOUT;
     while waiting_segments(host).next().is_some() && Instant::now() < until {
@@ -113,11 +113,11 @@ impl Backlog {
                 backlog.oldest = backlog.oldest.max(age.unwrap_or_default());
             }
         }
-        // If it was turned off meanwhile, some segments were discarded before they were counted.
+        // If archiving was turned off meanwhile, some segments were discarded before they were counted.
         wal::is_on(host).then_some(backlog)
     }
 
-    /// Whether it has taken a third of the space that it had.
+    /// Whether the backlog has used a third of the space that was available to it.
     fn is_crowding(&self) -> bool {
         2 * self.segments * SEGMENT_BYTES >= self.free_bytes.saturating_sub(self.reserve_bytes())
     }
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backlog_is_reported_before_it_is_given_up_on_a_disk_of_any_size() {
+    fn a_backlog_is_reported_before_it_is_discarded_on_a_disk_of_any_size() {
         for disk_mb in [300, 1_000, 10_000, 1_000_000] {
             let disk_bytes: u64 = disk_mb << 20;
             let (mut reported_at, mut segments) = (None, USUAL_SEGMENTS);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_working_archive_loses_nothing_to_a_disk_that_something_else_has_filled() {
+    fn no_wal_is_discarded_from_a_working_archive_when_other_files_fill_the_disk() {
         let backlog = Backlog {
             segments: LARGE_SEGMENTS - 1,
             oldest: STUCK_AFTER / 2,

@@ -19,7 +19,7 @@ pub(super) struct ClockWatch {
     jump: Option<(Jump, Duration)>,
 }
 
-/// PostgreSQL's clock, read at some moment between two times since boot.
+/// A reading of PostgreSQL's clock, with the times since boot just before and just after it.
 #[derive(Clone, Copy)]
 struct Sample {
     time: i64,
@@ -58,7 +58,7 @@ impl ClockWatch {
 }
 
 impl Sample {
-    /// A slow answer widens the range of times that are no jump.
+    /// The jump between two samples, if any. A slow query widens the tolerance, so that it is not mistaken for a jump.
     fn jump_to(self, next: Sample) -> Option<Jump> {
         let earliest = self.time + micros(next.sent.saturating_sub(self.received));
         let latest = self.time + micros(next.received.saturating_sub(self.sent));

@@ -13,7 +13,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Timeline 1 has none.
+    /// The name of a timeline's history file. Timeline 1 has none.
     pub(super) fn file_name(timeline: u32) -> Option<String> {
         (timeline > 1).then(|| format!("{timeline:08X}.history"))
     }
@@ -32,7 +32,8 @@ impl History {
         ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
-    /// The file that recovery reads. A new timeline's first one begins with a copy of its parent's last.
+    /// The segment that recovery reads for this number. Where a timeline begins, that is the new timeline's segment,
+    /// which starts with a copy of its parent's WAL.
     fn segment(&self, number: u64) -> Segment {
         let timeline = self.timeline_at((number + 1) * SEGMENT_BYTES - 1);
         Segment { timeline, number }
@@ -65,11 +66,11 @@ pub(super) struct Run {
 pub(super) struct Continuity {
     /// Oldest first.
     pub(super) runs: Vec<Run>,
-    /// Since the oldest base backup began, oldest first.
+    /// The segments that are missing since the oldest base backup began, oldest first.
     pub(super) missing: Vec<Segment>,
 }
 
-/// `archived` is the newest segment that PostgreSQL has given to the archive, if that is known.
+/// Finds the runs and the gaps. `archived` is the newest segment that PostgreSQL has archived, if that is known.
 pub(super) fn check(
     bases: &[Base],
     present: &BTreeSet<Segment>,
@@ -101,7 +102,7 @@ pub(super) fn check(
 }
 
 impl Run {
-    /// Its segments, from `before` before the one that holds a position.
+    /// The run's segments, starting `before` segments ahead of the one that holds `lsn`.
     pub(super) fn starting_near<'a>(
         &self,
         history: &'a History,
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_names_count_in_two_parts() {
+    fn segment_names_split_the_number_into_high_and_low_parts() {
         let name = "0000000A00000001000000FF";
         assert_eq!(Segment::parse(name), Some(segment((10, 511))));
         assert_eq!(segment((10, 512)).to_string(), "0000000A0000000200000000");

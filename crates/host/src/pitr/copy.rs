@@ -1,7 +1,7 @@
 //! Copies a pgBackRest repository to a second store, file by file, and lets a recovery fall back to that.
 //!
-//! Nothing in the copy is replaced or deleted because of what the original holds or lacks. Files are only added, and
-//! `pgbackrest expire` on the copy then lists the new base backups and applies the retention there.
+//! A change or deletion in the original is never copied. Files are only added; `pgbackrest expire` on the copy then
+//! lists the new base backups and applies the retention there.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -22,14 +22,14 @@ use super::pgbackrest::PgBackRest;
 use super::{Pitr, archive_error, config};
 use crate::store;
 
-/// After this, base backups wait for the next pass, so that new WAL does not wait for them.
+/// After this long, a pass leaves the remaining base backups to the next one, so that they do not delay new WAL.
 const PASS_MAX: Duration = Duration::from_secs(60);
 const SEGMENTS_AT_ONCE: usize = 4;
 const DAY_MICROS: i64 = 86_400_000_000;
 const STORE_FAULTS: [&str; 3] = ["BACKUP_STORE", "WAL_ARCHIVE", "WAL_MISSING"];
 const BACKUPS: &str = "backup/reeve/";
 const MANIFEST: &str = "backup.manifest";
-/// They hold the repository's keys. The last one tells that a copy has been complete once.
+/// These files hold the repository's keys. If the last one is in the copy, the copy has been complete at least once.
 const INFO_FILES: [&str; 4] = [
     "archive/reeve/archive.info.copy",
     "archive/reeve/archive.info",
@@ -60,7 +60,7 @@ impl Pitr {
         let original =
             PgBackRest::configure(host, repository, host.installation().work_folder().join("copy-from"))
                 .await?;
-        // Before the listing, which then has the WAL that these need.
+        // List the base backups before the files, so that the file listing includes the WAL that they need.
         let bases = original.bases().await?;
         let labels = retained(&bases, repository.keep_days, jiff::Timestamp::now().as_microsecond());
         let (files, present) = (from.list_below(&folder).await?, to.list_below(&folder).await?);
@@ -127,7 +127,7 @@ impl Sources {
         Ok(&self.repository)
     }
 
-    /// Turns to the copy, unless there is none or the store was not at fault. The copy may end a little earlier.
+    /// Switches to the copy if there is one and the error came from the store. The copy may end a little earlier.
     pub(super) fn fall_back(&mut self, error: Error) -> Result<(), Error> {
         if let Some(first) = &self.first_error {
             return Err(error.of(format!("{first}; and in the store's copy")));
@@ -191,7 +191,7 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
     Ok(true)
 }
 
-/// A repository that was created again has another key, and its files would be unreadable in the copy.
+/// Fails if the repository was recreated: it then has another key, and its files would be unreadable in the copy.
 async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
     match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),
@@ -199,7 +199,7 @@ async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Resu
     }
 }
 
-/// The info files cannot be compared as they are stored: each base backup encrypts them anew.
+/// Reads the WAL key from `archive.info`. The files' bytes cannot be compared, since each base backup re-encrypts them.
 async fn wal_key(repository: &PgBackRest) -> Result<String, Error> {
     let mut outcome = Err(archive_error("archive.info holds no key"));
     for name in &INFO_FILES[..2] {

@@ -15,7 +15,7 @@ use crate::mode::Mode;
 const SEGMENT_MB: u64 = SEGMENT_BYTES >> 20;
 /// What a member with standbys always keeps. The setting changes in steps of this size.
 const USUAL_MB: u64 = 1_024;
-/// For what is written until the standbys have raised their setting.
+/// Extra space for the WAL that is written before the standbys have raised their setting.
 const MARGIN_MB: u64 = 512;
 /// The largest `wal_keep_size`.
 const ALL_MB: u64 = i32::MAX as u64;
@@ -34,8 +34,8 @@ pub(super) enum Archive {
     Listed,
 }
 
-/// `waiting_segments` is `None` while archiving is off. While the need is unknown, as during a change of the primary,
-/// the last one stays in force.
+/// Adjusts `wal_keep_size`. `waiting_segments` is `None` while archiving is off. While the needed amount is unknown,
+/// as during a change of primary, the last value stays.
 pub(super) async fn update(host: &Host, archive: Archive, waiting_segments: Option<u64>) {
     let needed = match archive {
         _ if host.mode() != Mode::Primary => None,
@@ -58,12 +58,12 @@ pub(super) async fn update(host: &Host, archive: Archive, waiting_segments: Opti
     }
 }
 
-/// 0 if the usual setting is enough.
+/// How much WAL to keep for this backlog. 0 if the usual setting is enough.
 fn needed_mb(waiting_segments: u64) -> u64 {
     above_usual((waiting_segments * SEGMENT_MB + MARGIN_MB).next_multiple_of(USUAL_MB))
 }
 
-/// At most half of the room, because a standby cannot free space at once, and a full disk may stop commits.
+/// Limits that to half of `room_mb`, because a standby cannot free space at once, and a full disk may stop commits.
 fn kept_mb(needed_mb: u64, room_mb: u64) -> u64 {
     above_usual(needed_mb.min(room_mb / 2).min(ALL_MB) / USUAL_MB * USUAL_MB)
 }
@@ -72,7 +72,7 @@ fn above_usual(megabytes: u64) -> u64 {
     if megabytes > USUAL_MB { megabytes } else { 0 }
 }
 
-/// The free space, and what the WAL takes now.
+/// The free space plus the current size of the WAL.
 fn room_mb(folder: &Path) -> Option<u64> {
     let (disk, files) = (rustix::fs::statvfs(folder).ok()?, fs::read_dir(folder).ok()?);
     Some(((disk.f_bavail * disk.f_frsize) >> 20) + files.count() as u64 * SEGMENT_MB)
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backlog_is_kept_with_a_margin_in_up_to_half_of_the_room() {
+    fn a_backlog_is_kept_with_a_margin_in_up_to_half_of_the_available_space() {
         assert_eq!([0, 32, 33, 96, 97].map(needed_mb), [0, 0, 2_048, 2_048, 3_072]);
         assert_eq!(kept_mb(3_072, 100_000), 3_072);
         assert_eq!(kept_mb(ALL_MB, 100_000), 49_152);

@@ -28,7 +28,7 @@ pub(super) struct Listing {
     pub(super) postgres: String,
     pub(super) history: History,
     pub(super) continuity: Continuity,
-    /// Also those that cannot be recovered from.
+    /// All base backups, including those that cannot be recovered from.
     pub(super) bases: Vec<Base>,
     /// The history file of a later timeline, whose segments are in the store and cannot be replayed without it.
     missing_history: Option<String>,
@@ -40,7 +40,7 @@ fn base_of(backup: &Backup) -> Option<Base> {
         is_full: backup.r#type == "full",
         start: Segment::parse(&backup.archive.start)?,
         stop_lsn: parse_lsn(&backup.lsn.stop)?,
-        // It is rounded down to the second.
+        // pgBackRest rounds the stop time down to the second.
         usable_from: (backup.timestamp.stop + 1) * 1_000_000,
     })
 }
@@ -62,10 +62,10 @@ impl PgBackRest {
         Ok(backups.into_iter().flat_map(|backup| backup.databases).map(|database| database.name).collect())
     }
 
-    /// Lists the repository that this server writes, in which `archived` and all before it should be.
+    /// Lists the repository that this server writes. It should hold every segment up to and including `archived`.
     ///
-    /// What is missing and still in `pg_wal` is archived first. After a failover, that is what the former primary had
-    /// not archived yet.
+    /// First archives any missing segment that is still in `pg_wal`. After a failover, those are the segments that the
+    /// former primary had not archived yet.
     pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
         let wal = self.host.settings().data_dir.join("pg_wal");
         let text = History::file_name(archived.timeline)
@@ -74,7 +74,8 @@ impl PgBackRest {
         let history = History::parse(archived.timeline, &text.unwrap_or_default());
         let info = self.info(&[]).await?;
         let (mut segments, timelines) = self.files().await?;
-        // Earlier ones too: PostgreSQL's search for the latest timeline ends at the first number that has no file.
+        // Archive earlier history files too: PostgreSQL's search for the latest timeline stops at
+        // the first missing one.
         let missing = (1..=archived.timeline).filter(|timeline| !timelines.contains_key(timeline));
         for path in missing.filter_map(History::file_name).map(|name| wal.join(name)) {
             if path.exists() {
@@ -111,7 +112,7 @@ impl PgBackRest {
     }
 
     /// The latest time of a transaction at the end of a run, in microseconds since the Unix epoch. Recovery cannot stop
-    /// later than that. The search ends with the first segment that has one after `enough`.
+    /// later than that. The search runs backwards, and stops at the first segment with a transaction after `enough`.
     pub(super) async fn last_commit(
         &self,
         run: &Run,

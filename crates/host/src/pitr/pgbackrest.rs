@@ -16,7 +16,7 @@ use crate::config_files::archive_command::{REPOSITORY_FILE, WORKING_FOLDER, abso
 use crate::handle::Host;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// A backup or a restore prints a line for each file, and a file has at most 1 GiB.
+/// How long a backup or a restore may print nothing. It prints a line for each file, and a file has at most 1 GiB.
 const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Less traffic than this within a timeout is only keep-alives and retries.
 const PROGRESS_BYTES: u64 = 1 << 20;
@@ -96,7 +96,7 @@ impl PgBackRest {
 
     /// Runs a backup or a restore, and calls `progress` for each file.
     pub(super) async fn copy(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
-        // It shares the host with every tenant.
+        // Use few cores, because the copy shares the host with every tenant.
         self.copy_with((cores() / 4).clamp(1, 8), args, progress).await
     }
 
@@ -150,7 +150,8 @@ impl PgBackRest {
             let (mut lines, mut line, mut moved) = (BufReader::new(stdout), Vec::new(), 0);
             loop {
                 let Ok(read) = tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line)).await else {
-                    // It prints a line for each file, and over a slow link one file can take longer.
+                    // No output is not a hang while bytes still move: over a slow link,
+                    // one file can take longer than the timeout.
                     let before = std::mem::replace(&mut moved, bytes_moved(pid));
                     if moved.abs_diff(before) >= PROGRESS_BYTES {
                         continue;
@@ -197,7 +198,8 @@ pub(super) fn summary(error: &str) -> String {
     pgbackrest::summary(error, ERROR_CHARS_MAX)
 }
 
-/// Found on PATH, as PostgreSQL finds it. The agent's environment does not configure it.
+/// A pgBackRest command. It is found on PATH, as PostgreSQL finds it,
+/// and inherits no settings from the agent's environment.
 fn program(host: &Host, inside: Option<&str>) -> Command {
     let mut command = host.installation().command("/usr/bin/env");
     pgbackrest::clear_environment(&mut command);

@@ -61,7 +61,7 @@ impl Drop for Recovered {
 struct Recovery<'a> {
     host: &'a Host,
     pgbackrest: PgBackRest,
-    /// `None`: the whole server, which is then not shared with other steps.
+    /// The database to recover. `None`: the entire server, and the scratch server is then not shared with other steps.
     database: Option<&'a str>,
     target: Option<Timestamp>,
     /// If the archive ends before the target, it is restored to its end.
@@ -202,7 +202,7 @@ impl Recovery<'_> {
         Ok(Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings })
     }
 
-    /// If this server writes the archive, it first sends a commit there that is later than the target.
+    /// Lists the archive. If this server writes it, first archives a commit that is later than the target.
     async fn list(&self) -> Result<Listing, Error> {
         if !self.is_own {
             return self.pgbackrest.list().await;
@@ -225,7 +225,7 @@ impl Recovery<'_> {
         }
         while !mark.wait(self.host, WATCH_EVERY).await {
             if mark.is_stalled(self.host).await? {
-                // What is there may reach the target all the same.
+                // Archiving is stalled, but the WAL that is already archived may reach the target.
                 return self.pgbackrest.list().await;
             }
             self.progress.keep_alive();
@@ -233,7 +233,7 @@ impl Recovery<'_> {
         self.pgbackrest.list_own(mark.segment).await
     }
 
-    /// Finds out before a long replay whether the archive reaches its time.
+    /// Checks before a long replay whether the archive reaches the target time.
     async fn reachable(&self, stop: Stop, listing: &Listing, run: &Run) -> Result<Stop, Error> {
         let Stop::Time(target) = stop else {
             return Ok(stop);
@@ -289,13 +289,15 @@ impl Recovery<'_> {
         let mut only = Vec::new();
         if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
             only = self.pgbackrest.databases(base).await?;
-            // A side database may have been renamed since. The canary keeps the list from being empty, which means all.
+            // Match by prefix, since a side database may have been renamed since the backup. Include the canary,
+            // because an empty list would restore all databases.
             only.retain(|name| name.starts_with(database) || name == CANARY);
         }
         loop {
             slot.stop(self.host).await?;
             if let Err(error) = self.restore(base, &only).await {
-                // A base backup lists a database that was dropped while it ran, such as a drill's, and has no files of it.
+                // A base backup lists a database that was dropped while it ran, such as a drill's,
+                // but has no files for it.
                 let (message, before) = (error.to_string(), only.len());
                 only.retain(|name| {
                     !message.contains(&format!("database to include '{name}' does not exist"))
@@ -336,7 +338,7 @@ impl Recovery<'_> {
     }
 }
 
-/// `end` is the time of the run's last transaction, if that is known.
+/// The error for a target beyond the archive's end. `end` is the time of the run's last transaction, if known.
 fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     if let Some(gap) = listing.gap_after(run) {
         return wal_missing(&format!("{gap} is not in the store"));
@@ -365,7 +367,7 @@ fn wal_missing(why: &str) -> Error {
     Error::permanent("WAL_MISSING", format!("{why}; `reeve backup ls` shows what can be restored"))
 }
 
-/// Returns if the disk is about to fill.
+/// Waits until the disk is nearly full, and then returns the error.
 async fn watch_disk(host: &Host) -> Error {
     loop {
         if let Some(free) = disk::low_space(&scratch::folder(host)) {

@@ -1,4 +1,4 @@
-//! Puts a restored data directory in place of that of a group's only member.
+//! Replaces the data directory of a group's only member with a restored one.
 
 use std::path::Path;
 use std::{fs, io};
@@ -46,7 +46,7 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.config_files().configure()
 }
 
-/// The audit has not read the end of this member's log yet.
+/// Links this member's log files into the new directory, because the audit collector has not read their end yet.
 fn link_logs(host: &Host, from: &Path, to: &Path) -> io::Result<()> {
     host.installation().make_owned_folder(to, 0o700)?;
     for file in fs::read_dir(from)? {

@@ -28,10 +28,10 @@ use crate::installation::quote_setting;
 
 const POLL: Duration = Duration::from_millis(100);
 const CLEAN_EVERY: Duration = Duration::from_secs(1);
-/// How long a lost group's recovered instance waits for the next of its tenants.
+/// How long a lost group's recovered instance is kept for the restore of its next tenant.
 const KEEP_FOR: Duration = Duration::from_secs(300);
 const LOG_TAIL_BYTES: u64 = 64 << 10;
-/// It only names the socket.
+/// The port is used only in the socket's file name.
 const PORT: u16 = 1;
 
 const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8, \
@@ -40,7 +40,7 @@ const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp
 /// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
 
-/// Without hot standby, recovery needs none of the original's limits and lets no session in before its end.
+/// Hot standby is off, so recovery needs none of the original server's limits, and accepts no session until it ends.
 const SETTINGS: &str = "listen_addresses = ''\n\
     hot_standby = off\n\
     archive_mode = off\n\
@@ -54,7 +54,7 @@ const SETTINGS: &str = "listen_addresses = ''\n\
     timezone = 'UTC'\n\
     recovery_target_action = promote\n";
 
-/// A host runs one scratch server at a time.
+/// The state of the host's scratch server. A host runs only one at a time.
 #[derive(Default)]
 pub struct Slot {
     /// False at first: an earlier agent may have left files.
@@ -64,7 +64,8 @@ pub struct Slot {
     pub(super) last_commit: Option<i64>,
     /// The end of the last replayed record.
     pub(super) replayed_lsn: u64,
-    /// The server holds every database of this repository up to this segment, and was last wanted then.
+    /// Set if the server holds all databases of a repository: the repository, the last replayed segment,
+    /// and the last use.
     pub complete: Option<(String, Segment, Instant)>,
 }
 
@@ -85,7 +86,7 @@ pub(super) fn data_dir(host: &Host) -> PathBuf {
     folder(host).join("data")
 }
 
-/// Its socket is not in its own folder, whose path may be too long for one.
+/// The socket's directory. It is outside the scratch folder, whose path may be too long for a socket.
 fn socket_dir(host: &Host) -> PathBuf {
     let live = host.settings();
     live.socket_dir.join(format!("pitr-{}", live.port))
@@ -152,7 +153,7 @@ impl Slot {
         progress.keep_alive();
         let mut sync = host.installation().command("initdb");
         sync.arg("--sync-only").arg(std::path::absolute(data_dir(host))?);
-        // It prints nothing, and flushes thousands of files one by one.
+        // The sync prints no progress, and flushes thousands of files one by one.
         let mut syncing = pin!(sync.kill_on_drop(true).output());
         let synced = loop {
             match tokio::time::timeout(POLL, &mut syncing).await {
@@ -187,8 +188,9 @@ impl Slot {
         self.start(host, progress).await
     }
 
-    /// Replay ends by resetting unlogged relations from their init forks on disk. It has not flushed the fork of a sequence
-    /// that the WAL created, so that sequence is unreadable. Crash recovery after a checkpoint resets it again.
+    /// Repairs unlogged sequences by a checkpoint and a crash. Replay ends by resetting unlogged relations from their
+    /// init forks on disk, but it has not flushed the forks of sequences that the WAL created, so those become
+    /// unreadable. The checkpoint flushes the forks, and crash recovery resets the sequences again.
     async fn checkpoint_and_crash(&mut self, host: &Host, progress: &Progress) -> Result<(), Error> {
         let mut session = connect(&server(host).bulk_options("ctl_agent", "postgres")).await?;
         let (last_commit, lsn): (_, i64) = sqlx::query_as(REPLAYED).fetch_one(&mut session).await?;
@@ -213,7 +215,7 @@ impl Slot {
             if replay::is_ready(&data_dir(host)) {
                 return Ok(());
             }
-            // It logs each segment.
+            // The server logs each replayed segment, so a growing log shows progress.
             let bytes = fs::metadata(&log).map_or(0, |log| log.len());
             if std::mem::replace(&mut log_bytes, bytes) != bytes {
                 progress.keep_alive();

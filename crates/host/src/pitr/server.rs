@@ -1,4 +1,4 @@
-//! The steps `restore_server` and `replace_server`: make a lost group's server this host's own.
+//! The steps `restore_server` and `replace_server`, which replace this host's server with a lost group's.
 //!
 //! ```text
 //! scratch server ─► logins disabled, other databases dropped ─► shut down ─► `restored` ─► the data directory
@@ -31,15 +31,15 @@ use crate::handle::Host;
 use crate::mode::Mode;
 use crate::outcome::{Outcome, Proof, StepResult};
 
-/// In a restored data directory: the format, the restore's id and the time of its data, then a line for each warning.
+/// A file in a restored data directory. It holds its format, the restore's id, the data's time, and a line per warning.
 const MARKER: &str = "reeve_restored";
 /// How long the isolation check leaves restored databases alone after the last one was adopted.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Of all databases that are named after a tenant, those that are not in `$1`.
+/// The databases that are named after a tenant and are not in `$1`.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}(_(new|old)_[0-9a-f]{16})?$' \
     AND datname <> ALL ($1)";
-/// Tenants' roles, and whether each is a lasting role of one of the tenants `$1`.
+/// Tenants' roles, and whether each is a permanent role of one of the tenants in `$1`.
 const ROLES: &str = "SELECT rolname::text, left(rolname, 14) = ANY ($1) AND rolname !~ '_new_' FROM pg_roles \
     WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$'";
 const DATABASES_WITH_DATA: &str = "SELECT datname::text FROM pg_database \
@@ -125,7 +125,7 @@ impl Pitr {
             until: Some(Instant::now() + ADOPTION_TIMEOUT),
         };
         let replaced = async {
-            // The change of mode ends the tasks that know the former server, such as its archiver.
+            // The change of mode stops the tasks that hold state about the former server, such as its archiver.
             host.set_mode(Mode::Closed).await?;
             wal::stop_archiving(host);
             if in_place.is_none() {
@@ -166,7 +166,8 @@ fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     Some(Reached { time: lines.next()?.parse().ok()?, warnings: lines.map(str::to_owned).collect() })
 }
 
-/// The registry does not know of databases that an operator made.
+/// Refuses a server that has data or a standby.
+/// The registry cannot check that: it does not know an operator's databases.
 async fn check_replaceable(host: &Host) -> Result<(), Error> {
     let query = sqlx::query_scalar(DATABASES_WITH_DATA).bind(CANARY);
     let databases: Vec<String> = query.bind(shadow_id().to_string()).fetch_all(host.server()).await?;
@@ -181,7 +182,7 @@ async fn check_replaceable(host: &Host) -> Result<(), Error> {
     ))
 }
 
-/// Disables all tenants' logins, and drops what is not one of these tenants'. Returns the number of dropped databases.
+/// Disables all tenants' logins, and drops other tenants' databases and roles. Returns the number of dropped databases.
 ///
 /// The archive may be from before a tenant was deleted, had moved away or had its password changed.
 async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> Result<usize, Error> {
@@ -196,7 +197,7 @@ async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> 
     for (name, is_kept) in roles {
         let role = quoted(&name);
         execute(&mut session, format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;
-        // Another tenant may have granted it something. The isolation check then reports it.
+        // The drop fails if another tenant granted the role a privilege. The isolation check then reports the role.
         if !is_kept && let Err(error) = execute(&mut session, format!("DROP ROLE {role}")).await {
             warn!(%error, role = name, "a role of a former tenant stays, without its login");
             execute(&mut session, format!("COMMENT ON ROLE {role} IS NULL")).await?;

@@ -12,7 +12,7 @@ use super::pgbackrest::{PgBackRest, summary};
 use super::{Pitr, archive_error, config, writer};
 
 impl Pitr {
-    /// Creates, reads and deletes a repository, and leaves its folder. Returns why that was skipped, if it was.
+    /// Creates, reads and deletes a test repository, whose folder stays. Returns the reason if the test was skipped.
     pub async fn test_repository(
         &self,
         store: &Store,
@@ -26,18 +26,18 @@ impl Pitr {
         let repository = WalRepository {
             store: Some(access),
             folder: name.to_owned(),
-            // It encrypts no data.
+            // The test repository holds no data, so any password will do.
             password: "test".to_owned(),
             ..Default::default()
         };
-        // The agent may have been restarted during this check.
+        // Remove what is left if the agent was restarted during an earlier attempt.
         self.remove_test_repository(store, name).await?;
         let pgbackrest = PgBackRest::configure(host, &repository, self.test_folder(name)).await?;
         writer::make_folders(host, store, &repository)?;
         pgbackrest.run(&["stanza-create", "--no-online"]).await?;
         pgbackrest.check().await?;
         if let Some(root) = store.folder() {
-            // Each base backup ends by making one.
+            // Test symbolic links, because each base backup ends by creating one.
             let link = root.join(config::folder_of(&repository)?).join("latest");
             let mut ln = host.installation().command("/usr/bin/env");
             let output = ln.args(["ln", "-s", "backup"]).arg(&link).output().await?;
@@ -46,13 +46,13 @@ impl Pitr {
                 return Err(archive_error(format!("pgBackRest needs symbolic links: {why}")));
             }
         }
-        // This stops only what uses the test's own lock folder, and pgBackRest deletes nothing without it.
+        // pgBackRest requires `stop` before `stanza-delete`. It affects only the test's own lock folder.
         pgbackrest.run(&["stop"]).await?;
         pgbackrest.run(&["stanza-delete", "--force"]).await?;
         Ok(None)
     }
 
-    /// Whether PostgreSQL's user could go on with another member's test repository, as it must after a failover.
+    /// Whether PostgreSQL's user can write to another member's test repository, as it must be able to after a failover.
     pub async fn can_take_over(&self, store: &Store, name: &str) -> bool {
         let folder = store.folder().map(|root| root.join(ROOT).join(name));
         let Some(folder) = folder.filter(|folder| folder.exists()) else {

@@ -15,16 +15,16 @@ use crate::handle::Host;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Taking a transaction id is enough for a commit record, and waits for no standby.
+/// Writes a commit record. It only takes a transaction id, so the commit waits for no standby.
 const COMMIT: &str =
     "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM pg_current_xact_id()";
-/// It changes whenever a transaction that has written ends.
+/// The current snapshot, which changes whenever a writing transaction ends.
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
-/// Whether archiving has failed, or done nothing for two minutes, since its last success and the time `$1`.
+/// Whether archiving has failed, or done nothing for two minutes, since the later of its last success and `$1`.
 const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
     FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
 
-/// Also repairs a file that is lost or damaged.
+/// Writes the files that turn archiving on. This also repairs one that is lost or damaged.
 pub(super) fn start_archiving(host: &Host, repository: &str) -> io::Result<()> {
     let mut wrong = switches(host).into_iter().filter(|path| !names(path, repository));
     wrong.try_for_each(|path| host.installation().write_owned(&path, repository.as_bytes()))
@@ -85,7 +85,7 @@ impl Mark {
         Ok(host.heartbeats().have_others_ended(&self.snapshot, &snapshot))
     }
 
-    /// Whether PostgreSQL has archived it within this time.
+    /// Waits up to `timeout` for PostgreSQL to archive the mark's segment, and returns whether it did.
     pub(super) async fn wait(&self, host: &Host, timeout: Duration) -> bool {
         let ready = host.settings().data_dir.join(format!("pg_wal/archive_status/{}.ready", self.segment));
         let deadline = Instant::now() + timeout;
@@ -95,7 +95,7 @@ impl Mark {
         !ready.exists()
     }
 
-    /// Whether waiting for it is more than working off a backlog.
+    /// Whether archiving is failing or stuck, as opposed to working through a backlog.
     pub(super) async fn is_stalled(&self, host: &Host) -> Result<bool, Error> {
         Ok(sqlx::query_scalar(IS_STALLED).bind(self.time).fetch_one(host.server()).await?)
     }

@@ -26,14 +26,14 @@ use crate::config_files::archive_command;
 use crate::handle::Host;
 use crate::store;
 
-/// With one more tick and the upload, this is what a lost group loses.
+/// How often a mark is archived while there are commits. A lost group loses at most this, one tick and the upload time.
 const MARK_EVERY: Duration = Duration::from_secs(50);
-/// Each mark costs a segment, which standbys receive in full.
+/// The interval in an idle group. It is longer because each mark uses a segment, which standbys receive in full.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
-/// After this, the WAL that a former repository has not taken goes to the next one.
+/// How long a change of repository waits for the last WAL to reach the old one. The rest goes to the new one.
 const FINISH_WAIT: Duration = Duration::from_secs(60);
-/// The same within one store, while WAL is arriving there: it may have piled up during an outage.
+/// The same wait if both repositories are in one store. It is longer, because an outage may have left a backlog.
 const BACKLOG_WAIT: Duration = Duration::from_secs(900);
 const LIST_EVERY: Duration = Duration::from_secs(300);
 const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ pub(super) struct Writer {
     contents: Option<WalArchiveContents>,
     /// `None`: a listing is due.
     listed: Option<Instant>,
-    /// The time of the last commit, by the last segment before a gap.
+    /// The time of the last commit before each gap, keyed by the last segment before the gap.
     gap_times: BTreeMap<Segment, Option<i64>>,
     /// Dropping it stops the backup.
     backup: JoinSet<Result<(), Error>>,
@@ -91,7 +91,7 @@ impl Writer {
         }
     }
 
-    /// `None` while it knows nothing of an archive that it took over, since a report would clear that one's error.
+    /// The report for the registry. `None` until a taken-over archive is listed: an empty report would clear its error.
     pub(super) fn report(&self) -> Option<WalArchiveReport> {
         let error = self.error.as_ref().or(self.backup_error.as_ref());
         (error.is_some() || self.archive() != keep::Archive::NotListed).then(|| WalArchiveReport {
@@ -105,15 +105,17 @@ impl Writer {
         self.listed = None;
     }
 
-    /// Archives the last commits before the group changes its repository, and returns the report of where this one ends.
+    /// Archives the last commits before the group changes its repository,
+    /// and returns the old repository's final report.
     pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
-        // A new WAL key takes effect when its ring has reached the store, so an outage has just ended.
+        // Within one store, the cause is a new WAL key. It takes effect once its key ring has reached the store, so an
+        // outage may have just ended.
         let wait = match next.is_some_and(|next| next.store == self.repository.store) {
             true => BACKLOG_WAIT,
             false if self.error.is_none() => FINISH_WAIT,
             false => return None,
         };
-        // The first listing archives what a former primary left.
+        // List first, which archives the segments that a former primary left unarchived.
         let deadline = Instant::now() + wait;
         while self.archive() == keep::Archive::NotListed && Instant::now() < deadline {
             self.advance().await.ok()?;
@@ -135,7 +137,7 @@ impl Writer {
     /// Does what is due. A base backup goes on in the background.
     pub(super) async fn tick(&mut self) {
         let error = match backlog::fault(&self.host).await {
-            // At once, because asking a store that hangs takes long.
+            // Report a new fault at once, because a call to a hung store takes long to fail.
             Some(fault) if self.error.is_none() => Some(fault),
             fault => self.advance().await.err().or(fault),
         };
@@ -213,7 +215,7 @@ impl Writer {
         Ok(self.pgbackrest.insert(pgbackrest).clone())
     }
 
-    /// Writes a mark if one is due, and returns the newest one that is archived.
+    /// Writes a mark if one is due, and returns the newest mark that is archived.
     async fn mark(&mut self, pgbackrest: &PgBackRest) -> Result<Option<Mark>, Error> {
         let host = &self.host;
         let has_jumped = self.clock.check(host).await?;
@@ -323,7 +325,7 @@ pub(super) fn expected_of(repository: &WalRepository) -> Expected {
     Expected { backups: repository.store_has_backups, archives: repository.store_has_archives }
 }
 
-/// Tells repositories apart in the file that turns archiving on.
+/// A name that identifies the repository in the files that turn archiving on.
 pub(super) fn name_of(repository: &WalRepository) -> String {
     let store = repository.store.as_ref().map_or("", |store| &store.url);
     format!("{store} {}\n", repository.folder)
@@ -333,7 +335,8 @@ fn backup_pause() -> Backoff {
     Backoff::between(BACKUP_PAUSE_MIN, BACKUP_PAUSE_MAX)
 }
 
-/// A full backup each week, a differential one each day, and one at once if none is `usable` up to the present.
+/// The type of base backup that is due: full each week, differential each day. `usable` is the newest backup that
+/// can be recovered up to the present; without one, a backup is due at once.
 fn due_backup(all: &[Base], usable: Option<&Base>, keep_days: u32, now: i64) -> Option<&'static str> {
     let is_within = |base: &Base, days: u32| now - base.usable_from < i64::from(days) * DAY_MICROS;
     if usable.is_some_and(|base| is_within(base, 1)) {

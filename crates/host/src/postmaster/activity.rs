@@ -12,7 +12,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What an instance's processes were seen to do since a wait began.
 pub(crate) struct Activity {
-    /// Only a new state is progress, so a process that repeats a failing attempt makes none.
+    /// The states seen so far. Only a new state is progress, so repeating a failed attempt does not count.
     seen: BTreeSet<String>,
     advanced_at: Instant,
     checked_at: Instant,
@@ -69,13 +69,15 @@ fn state_of(pid: i32) -> Option<String> {
     state(title_of(pid)?, read)
 }
 
-/// These titles name a position in the WAL. The checkpointer's does not, so its writes and flushes are counted.
+/// A string that changes when the process makes progress. For most processes that is the title, which names a WAL
+/// position. The checkpointer's title does not, so its writes and flushes are counted.
 fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
     let line = |text: &str, name: &str| Some(text.lines().find(|line| line.starts_with(name))?.to_owned());
     match title.split([' ', '\0']).next()? {
         "startup" | "walsender" | "archiver" => Some(title),
         "checkpointer" => {
-            // Each flush is one more wait. Other waits do not count, because it also polls for standbys that hang.
+            // Each flush adds a context switch. Count them only during a flush:
+            // the checkpointer also polls hung standbys.
             let status = read("status");
             let is_flushing = ["State:\tD", "State:\tt"].iter().any(|state| status.contains(state));
             let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);

@@ -12,18 +12,18 @@ use super::process_title::ProcessTitle;
 
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
-/// A session that remains after this has been signalled, and runs no further statement.
+/// How long to wait for signalled sessions to exit. One that remains runs no further statement.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Those of the processes `$1` that are clients other than the agent, or have not logged in yet.
+/// The processes in `$1` that are clients other than the agent, or have not logged in yet.
 const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
     SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type <> 'client backend' OR a.usename = 'ctl_agent')";
 
 impl Postmaster {
-    /// Returns once they are gone. Open `session` after closing the instance: every process that was started with the
-    /// earlier HBA rules is then older than it.
+    /// Ends all clients' sessions, and returns once they are gone. Open `session` after closing the instance, so that
+    /// every process that started under the earlier HBA rules is already listed.
     pub(crate) async fn end_client_sessions(&self, session: &mut PgConnection) -> Result<(), Error> {
         let (mut pids, mut is_first) = (self.processes()?, true);
         loop {
@@ -46,7 +46,7 @@ impl Postmaster {
         }
     }
 
-    /// By signal, which also works when PostgreSQL accepts no connection.
+    /// Ends tenants' sessions and dumps by signal, which also works when PostgreSQL accepts no connection.
     pub(crate) async fn end_tenant_sessions(&self) {
         // A dump on a standby can hold up its replay, and with it a failover.
         let must_end = |pid: &i32| ProcessTitle::of(*pid).is_some_and(|t| t.is_tenants() || t.is_dump());

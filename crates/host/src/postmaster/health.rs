@@ -10,10 +10,10 @@ use sqlx::Connection;
 use super::{Phase, Postmaster};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// One WAL segment. Root's reserved blocks do not count, because PostgreSQL cannot use them.
+/// The minimum free space: one WAL segment. Root's reserved blocks do not count, because PostgreSQL cannot use them.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-/// The first file that a login or a recovery needs and that is gone, and whether a file makes sessions read-only.
+/// Returns the first missing file that a login or a recovery needs, and whether a setting makes sessions read-only.
 /// A database with a limit of -2 is being dropped; 1663 is the default tablespace.
 const CHECK: &str = "SELECT (SELECT path FROM ( \
         SELECT 'base/' || oid || '/' || file FROM pg_database, unnest(ARRAY['PG_VERSION', 'pg_filenode.map']) AS file \
@@ -27,12 +27,12 @@ const CHECK: &str = "SELECT (SELECT path FROM ( \
 /// Why a new client could not log in and commit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
-    /// An overloaded server looks the same for a while.
+    /// PostgreSQL does not respond. A server that is only overloaded can look like this for a while.
     #[error("PostgreSQL does not answer new connections, or its disk has stalled")]
     Silent,
     #[error("the postmaster is suspended, or postmaster.pid was deleted")]
     Suspended,
-    /// A restart does not help.
+    /// A fault that a restart does not fix.
     #[error("{0}")]
     Broken(String),
 }
@@ -108,7 +108,7 @@ fn check_space(folder: &Path) -> Result<(), Fault> {
     }
 }
 
-/// The file has no name, so a backup never meets it and a crash never leaves it.
+/// Writes and flushes a file. The file has no name, so a backup never copies it and a crash never leaves it behind.
 fn check_write(folder: &Path) -> Result<(), Fault> {
     let written = tempfile::tempfile_in(folder).and_then(|mut file| {
         file.write_all(&[0; 4096])?;
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exhausted_connections_are_no_fault() {
+    fn exhausted_connections_are_not_a_fault() {
         let classified = |code| classify(&Error::retry(code, "refused"));
         assert_eq!(classified("53300"), Ok(()));
         for code in ["CONNECTION", "53200", "57014", "57P01", "57P03"] {

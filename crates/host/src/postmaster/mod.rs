@@ -63,8 +63,8 @@ impl Default for RestartState {
     }
 }
 
-/// Whether a PostgreSQL process's title starts with `what`. A connecting backend shows its user there before it asks
-/// for a password.
+/// Whether a PostgreSQL process's title starts with `what`. A backend's title begins with its user, even before
+/// authentication.
 fn is(pid: i32, what: &str) -> bool {
     let title = fs::read(format!("/proc/{pid}/cmdline"));
     title.is_ok_and(|title| title.starts_with(format!("postgres: {what}").as_bytes()))
@@ -209,7 +209,7 @@ impl Postmaster {
         restarts.failure.as_ref().is_some_and(|why| why.contains(AUTO_CONF))
     }
 
-    /// For a data directory that was rebuilt.
+    /// Clears the record of failed starts. Call after the data directory was rebuilt.
     pub(crate) fn forget_start_failures(&self) {
         *self.restarts.lock() = RestartState::default();
     }
@@ -314,7 +314,7 @@ impl Postmaster {
     pub(crate) async fn kill(&self) -> Result<(), Error> {
         self.restarts.lock().phase = Phase::Down;
         let is_starting = self.pid().is_none();
-        // One that was only just spawned is not in the data directory yet, where the others are looked for.
+        // Kill a just-spawned postmaster directly: the search goes by working directory, which it has not changed yet.
         if let Some(child) = self.child.lock().as_mut().filter(|_| is_starting) {
             let _ = child.start_kill();
         }

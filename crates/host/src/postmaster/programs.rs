@@ -14,7 +14,7 @@ use super::Postmaster;
 
 /// An update counts as finished when the files have not changed for this long.
 const SETTLE: Duration = Duration::from_secs(4);
-/// Longer, so that the standbys that are updated at the same time have reported it first.
+/// The same on a primary. It is longer, so that standbys that are updated at the same time report their update first.
 const PRIMARY_SETTLE: Duration = Duration::from_secs(8);
 
 /// What is installed.
@@ -50,7 +50,7 @@ impl Files {
 }
 
 impl Postmaster {
-    /// Whether a restart would start other programs, which are completely installed and of the same major version.
+    /// Whether new programs of the same major version are completely installed, so that a restart would use them.
     pub(crate) async fn has_new_programs(&self, leads_standbys: bool) -> bool {
         let (Some(pid), Some(files)) = (self.pid(), Files::read(&self.installation.bin_dir)) else {
             return false;
@@ -85,7 +85,7 @@ impl Postmaster {
     }
 }
 
-/// This finds an update from before the agent started. Reading the link needs the postmaster's user, or `CAP_SYS_PTRACE`.
+/// Detects an update even from before the agent started. It needs the postmaster's user, or `CAP_SYS_PTRACE`.
 fn runs_deleted_file(pid: i32) -> bool {
     fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

@@ -19,8 +19,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const DESCRIPTORS_MAX: i32 = 64;
 
 impl Postmaster {
-    /// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that does
-    /// not read ignores the signal and keeps its locks.
+    /// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that
+    /// does not read ignores the signal and keeps its locks.
     pub(crate) fn terminate(&self, pid: i32) -> io::Result<()> {
         let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
         pidfd_send_signal(&process, Signal::TERM)?;
@@ -71,14 +71,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_process_that_outlives_the_signal_is_taken_to_be_stuck() {
+    async fn only_a_process_that_outlives_the_signal_counts_as_stuck() {
         let mut command = Command::new("sh");
         command.args(["-c", "trap '' TERM; echo; read -r line"]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
         assert!(!exits_within(&process, GRACE_PERIOD).await);
-        // This closes its input.
+        // `wait` closes the child's standard input.
         child.wait().unwrap();
         assert!(exits_within(&process, EXIT_TIMEOUT).await);
     }

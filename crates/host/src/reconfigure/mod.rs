@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! desired ─► not protected? ─► `postgres -C` accepts it? ─► accepted ─► postgresql.conf ─► reload
-//! any start: accepted ─ fails ─► fewer of the changes ─ … ─► last good; what was taken back is rejected
+//! any start: accepted ─ fails ─► fewer of the changes ─ … ─► last good; the reverted values are rejected
 //! ```
 
 mod restart;
@@ -24,7 +24,7 @@ use crate::mode::Mode;
 use crate::tuning::fallback;
 
 const RESTART_ONLY: &str = "SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'";
-/// The value lasts until the end of this statement.
+/// Tries a value in a session. The value lasts only until the end of this statement.
 const TRY_IN_SESSION: &str =
     "SELECT set_config(name, $2, true) FROM pg_settings WHERE lower(name) = $1 AND context = 'user'";
 
@@ -67,7 +67,7 @@ async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Resul
             None => drop(stored.accepted.insert(name, value)),
         }
     }
-    // The isolation check must not compare the file with the settings in between.
+    // Hold the lock so that the isolation check does not run between storing the settings and writing the file.
     let _files = host.hba().update_lock.lock().await;
     if stored.accepted.contains_key("wal_level") {
         // A standby that joins later gets the group's settings only after its first start.
@@ -86,7 +86,7 @@ async fn objection(host: &Host, name: &str, value: &str) -> Result<Option<String
     let mut command = host.installation().command("postgres");
     // -C comes first, so that nothing after it can start a server.
     command.args(["-C", "port", "-D"]).arg(&host.installation().settings.data_dir);
-    // The instance's own files may have errors that are not this value's.
+    // Ignore the instance's own files, which may have errors unrelated to this value.
     command.args(["-c", "config_file=/dev/null", "-c", &format!("{name}={value}")]);
     let output = command.output().await?;
     if output.status.success() {
@@ -110,7 +110,7 @@ async fn objection_of_session(host: &Host, name: &str, value: &str) -> Result<Op
     }
 }
 
-/// Replaces the postmaster that was running when this request was first seen, also by an earlier run of the agent.
+/// Restarts PostgreSQL once for this request, even if the agent itself restarts meanwhile.
 async fn restart_once(host: &Host, request: Revision) -> Result<(), Error> {
     let running = host.postmaster().identity();
     let mut stored = host.tuning().stored.lock().clone();

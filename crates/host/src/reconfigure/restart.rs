@@ -1,4 +1,4 @@
-//! Replaces the postmaster, on request or after an update, in the way that this member's role needs.
+//! Restarts PostgreSQL on request or after an update, in the way that this member's role requires.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::mode::Mode;
 
 const POLL: Duration = Duration::from_millis(50);
 const HANDOFF_MAX: Duration = Duration::from_secs(120);
-/// How long a standby waits to replay its primary's lowered limits. The primary may have others for good.
+/// How long a standby waits for lowered limits to arrive in its primary's WAL. The primary may never lower its own.
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Restarts PostgreSQL if it still runs from replaced files, or with too low a `wal_level` for streams. Safe to repeat.
@@ -27,7 +27,7 @@ pub(super) async fn restart_for_update(host: &Host) -> Result<(), Error> {
     } else {
         return Ok(());
     }
-    // The registry switches over instead, if a standby can take over.
+    // A primary restarts in place. If a standby could take over, the registry would have ordered a switchover instead.
     end_postmaster(host, host.leads_standbys()).await?;
     host.supervisor().bring_up().await
 }
@@ -53,13 +53,13 @@ pub(super) async fn limits_to_lower(host: &Host) -> Result<Vec<&'static str>, Er
 }
 
 async fn end_postmaster(host: &Host, in_place: bool) -> Result<(), Error> {
-    // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an optimisation.
+    // Clients wait for the shutdown's checkpoint, so shorten it with one beforehand. A failure here does no harm.
     let _ = sqlx::raw_sql("CHECKPOINT").execute(host.server()).await;
     if !in_place {
         drain_streams(host).await;
         return host.postmaster().shut_down().await;
     }
-    // Replication does it, which would otherwise take the shutdown for the primary's end.
+    // Ask the replication task to do the restart. Otherwise it would treat the shutdown as a failure of the primary.
     let (running, request) = (host.postmaster().identity(), &host.tuning().in_place_request);
     request.send_replace(true);
     let ended = async {
@@ -78,7 +78,7 @@ async fn drain_streams(host: &Host) {
         let request = &host.streams().drain_request;
         request.send_replace(true);
         let mut answer = request.subscribe();
-        // Without the drain, they have a gap.
+        // Continue after a timeout; the streams then have a gap.
         let _ = timeout(HANDOFF_MAX, answer.wait_for(|is_requested| !*is_requested)).await;
         request.send_replace(false);
     }

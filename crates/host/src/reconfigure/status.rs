@@ -13,8 +13,8 @@ use crate::tuning::logical;
 /// applied.
 const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
     FROM pg_file_settings WHERE name IS NOT NULL";
-/// The value is NULL where the agent's own session overrides it. `pending_restart` stays set when a new line is removed
-/// again before the restart, so it counts only if the running or the next value is from a file.
+/// The running values; NULL where the agent's own session overrides one. `pending_restart` counts only if the running
+/// or the next value is from a file, because it stays set when a new line is removed again before the restart.
 const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
         AND (name, source) <> ('listen_addresses', 'command line') \
@@ -28,7 +28,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
     let tuning = host.tuning();
     let stored = tuning.stored.lock().clone();
     let names = stored.desired.settings.keys().chain(stored.rejected.keys());
-    // The registry needs to know if its `wal_level`, or ALTER SYSTEM, keeps this member from running streams.
+    // The registry needs to know if the group's `wal_level`, or ALTER SYSTEM, keeps this member from running streams.
     let (altered, logical) = (host.installation().altered_settings(), logical::settings());
     let logical = logical.iter().map(|(name, _)| name);
     let names = names.chain(logical.filter(|name| *name == "wal_level" || altered.contains_key(*name)));
@@ -48,7 +48,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         true => limits_to_lower(host).await?,
         false => Vec::new(),
     };
-    // A former standby has its former primary's limits on its command line, where PostgreSQL sees nothing pending.
+    // A former standby has its old primary's limits on its command line, so PostgreSQL does not show them as pending.
     let pending = rows.iter().filter(|row| row.2 || lowered.contains(&row.0.as_str()));
     let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
     names.extend(&pending);

@@ -58,19 +58,19 @@ async fn run(host: Host, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch:
             Err(_) => None,
         };
         let is_retry = unfinished.is_some();
-        // A restart that was requested right after the first stream may arrive before the topology that has it.
+        // A restart requested right after the first stream may arrive before the topology lists that stream.
         if received.as_ref().is_some_and(|wire| wire.logical_wal)
             && let Err(error) = host.config_files().set_has_streams(true).await
         {
             warn!(%error, "wal_level was not raised");
         }
-        // Never retried: the registry permits it again, if it is still this member's turn.
+        // Do not retry: the registry permits the restart again if this member is still the next to restart.
         if received.as_ref().is_some_and(|wire| wire.restart_for_update)
             && let Err(error) = restart_for_update(&host).await
         {
             warn!(%error, "PostgreSQL was not restarted after its update");
         }
-        // Also when PostgreSQL accepts no connection.
+        // Publish this separately, so that it is reported even when PostgreSQL accepts no connection.
         let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;
         publish.send_modify(|status| status.programs_replaced = programs_replaced);
         if let Some(wire) = received.or(unfinished.take()) {

@@ -1,4 +1,4 @@
-//! A group's only member: it needs no lease, and restarts PostgreSQL as a primary.
+//! Runs a group's only member, which needs no lease and restarts PostgreSQL as a primary.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl Member {
         }
     }
 
-    /// Undoes what a group with standbys needed.
+    /// Removes the replication setup that is left from when the group had standbys.
     async fn shed_standbys(&self, has_slots: &mut bool) -> Result<(), Error> {
         self.lease.release()?;
         self.host.config_files().set_member_settings(MemberSettings::default()).await?;

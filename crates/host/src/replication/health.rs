@@ -12,12 +12,12 @@ use super::member::Member;
 use crate::postmaster::health::Fault;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// PostgreSQL logs every login. After a failure, each check logs in.
+/// How often a check logs in, which PostgreSQL logs each time. After a failure, every check logs in.
 const LOGIN_PERIOD: Duration = Duration::from_secs(5);
-/// Two logins in a row have timed out. A server that is only slow answers one of them.
+/// How long PostgreSQL may be unresponsive. It covers two login timeouts; a merely slow server answers one of the two.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 const PRIMARY_FAULT_MAX: Duration = Duration::from_secs(5);
-/// Shorter, so that a fault that all members share is known of the standbys first, and causes no failover.
+/// Shorter than the primary's limit, so that standbys report a shared fault first and no failover follows.
 const STANDBY_FAULT_MAX: Duration = Duration::from_secs(2);
 
 const CHECK: &str = "health";
@@ -29,7 +29,8 @@ struct Failures {
 }
 
 impl Failures {
-    /// Records a check that ran from `began` to `now`. One failure is never enough: this process may have been suspended.
+    /// Records a failed check that ran from `began` to `now`, and returns whether the fault has lasted long enough to
+    /// report. One failure is never enough, because this process may have been suspended.
     fn is_lasting(&mut self, fault: &Fault, is_primary: bool, began: Instant, now: Instant) -> bool {
         let limit = match fault {
             Fault::Silent => SILENT_MAX,
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_counts_once_it_has_lasted_for_two_checks_and_its_limit() {
+    fn a_fault_is_reported_after_two_checks_and_its_time_limit() {
         let (start, full) = (Instant::now(), Fault::Broken("full".to_owned()));
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         for (fault, is_primary, checks, expected) in [

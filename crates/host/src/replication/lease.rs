@@ -15,7 +15,7 @@ use crate::guard::{self, Guard};
 use crate::mutant;
 
 const DEFAULT: Duration = Duration::from_millis(LEASE_MS);
-/// Renewals in the time until the guard acts.
+/// How many renewals are attempted before the guard would stop PostgreSQL.
 const RENEWALS: u32 = 5;
 
 pub(super) struct Lease {
@@ -29,7 +29,7 @@ pub(super) struct Lease {
 struct State {
     /// On the clock of `guard::now`.
     deadline: Duration,
-    /// The length of the next renewal, and of the one that set the deadline.
+    /// The lease length for the next renewal. `last_length` is the length that set the current deadline.
     length: Duration,
     last_length: Duration,
     is_enforced: bool,
@@ -50,7 +50,7 @@ impl Lease {
         }
     }
 
-    /// Takes effect with the next renewal that extends the deadline.
+    /// Sets the lease length. It takes effect with the next renewal that extends the deadline.
     pub(super) fn set_length(&self, ms: u64) {
         let chosen = CHOICES_MS.contains(&ms).then(|| Duration::from_millis(ms));
         self.state.lock().length = chosen.unwrap_or(DEFAULT);
@@ -75,8 +75,8 @@ impl Lease {
         guard.map_err(|error| Error::retry("GUARD", format!("the guard process cannot be started: {error}")))
     }
 
-    /// Takes over the lease of a primary that was running before this agent started. If no deadline was left behind,
-    /// the primary gets the length of one lease to obtain one.
+    /// Takes over the lease of a primary that was running before this agent started. If the earlier agent left no
+    /// deadline, the primary gets one lease length in which to renew.
     pub(super) async fn inherit(&self) -> Result<(), Error> {
         let inherited = self.guard().await?.deadline();
         let mut state = self.state.lock();
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(seen(), (LEASE_MS, 100));
         renew(2_100);
         assert_eq!(seen(), (1_000, 100));
-        // The short deadline still needs its renewal.
+        // Renewals stay frequent until the deadline of the short lease has been extended.
         lease.set_length(0);
         assert_eq!(seen(), (LEASE_MS, 100));
         renew(2_200);

@@ -52,23 +52,23 @@ pub(super) struct Member {
     pub memory: Mutex<Memory>,
 }
 
-/// What a restart of the agent forgets.
+/// State that is not saved, and so is lost when the agent restarts.
 #[derive(Default)]
 pub(super) struct Memory {
     report: ReplicationReport,
-    /// What is going wrong, by the activity that it hinders.
+    /// The current error of each failing activity.
     errors: BTreeMap<&'static str, String>,
     /// Why it is unhealthy, by the check that found it.
     pub faults: BTreeMap<&'static str, String>,
     /// `ALTER SYSTEM` has overridden a setting that durability depends on, and that may still be in force.
     pub has_overrides: bool,
-    /// A standby's last received LSN with the number of its start, and when this agent first saw them.
+    /// A standby's last received LSN and PostgreSQL's start count, and when this agent first saw that pair.
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// Its last clone failed on a damaged page of the primary.
     pub is_source_damaged: bool,
     /// When it last stopped being the primary.
     pub demoted_at: Option<Instant>,
-    /// The processes whose standbys must receive a shutdown's last WAL. Empty: all of them.
+    /// The WAL senders that a shutdown waits for. Empty: all of them.
     pub awaited_senders: Vec<i32>,
     /// A standby runs with too low a `wal_level`, or an operator has turned `hot_standby_feedback` off.
     pub cannot_sync_slots: bool,
@@ -97,7 +97,7 @@ impl Member {
                 next = self.save_until_goal_changes(&goal, &mut answers) => next,
             };
             self.store.settle().await;
-            // Before saving: a disk that has stalled must not keep a deposed primary running.
+            // Demote before saving: a stalled disk must not keep a deposed primary running.
             if !next.is_led_here() {
                 self.demote().await;
             }
@@ -120,14 +120,15 @@ impl Member {
         }
     }
 
-    /// A member that was fenced before its last standby was removed still needs an election.
+    /// Whether this member can run alone. If it was fenced before its last standby was removed,
+    /// it needs an election first.
     fn runs_standalone(&self, topology: &Topology) -> bool {
         let saved = self.store.get();
         let was_fenced = saved.has_had_standbys && self.host.installation().has_standby_signal();
         topology.is_single_member() && saved.stage == Stage::Open && !was_fenced
     }
 
-    /// The report takes a new epoch only here, when nothing that was begun for an older one is under way.
+    /// Starts a new goal. The report gets the new epoch only now, when all work for an older epoch has been cancelled.
     fn begin(&self, goal: &Goal, epoch: u64) {
         if *goal != Goal::RunAlone {
             info!(?goal, "the group's topology has changed");
@@ -169,7 +170,7 @@ impl Member {
             }
             let epoch = answer.topology.epoch;
             if answer.topology != self.topology() && self.save_topology(answer.topology).await {
-                // Only a single member's goal outlasts an epoch.
+                // The epoch changes without a new goal only for a group's only member.
                 self.edit_report(|report| report.epoch = epoch);
             }
         }
@@ -208,7 +209,7 @@ impl Member {
     pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
         let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
         Ok(MemberSettings {
-            // A dead connection holds the slot until the primary gives up on it. A walsender that was signalled to exit
+            // A dead connection holds the slot until the primary detects it. A walsender that was signalled to exit
             // ignores its own timeout while it writes its last message, and a checkpoint may be waiting for it.
             primary_conninfo: format!(
                 "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
@@ -326,8 +327,8 @@ impl Member {
         });
     }
 
-    /// A new role clears what was reported in the last. A primary lists every other member from its first report on,
-    /// because the registry takes a missing one for stalled.
+    /// Sets the role, and clears what was reported for the previous one. A primary lists every other member from its
+    /// first report on, because the registry treats a missing standby as stalled.
     pub(super) fn set_role(&self, role: MemberRole) {
         let peers = self.topology().peer_names();
         self.edit_report(|report| {

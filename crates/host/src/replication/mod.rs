@@ -1,4 +1,4 @@
-//! This agent's part in replication and failover. The registry decides; the agent moves towards its answer.
+//! Carries out replication and failover on this member. The registry decides the topology, and the agent applies it.
 //!
 //! ```text
 //! sync ── report ─► registry ── topology ─► saved ─► member ─┬─► alone     the group's only member
@@ -50,11 +50,12 @@ use crate::members::MemberSettings;
 use crate::mode::Mode;
 use crate::tasks::Tasks;
 
-/// A frozen PostgreSQL must not hold up the agent that would replace it.
+/// The timeout for cleaning up an adopted PostgreSQL. A frozen server must not block the agent that would replace it.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a stopping primary's agent stays to tell the election that it is fenced.
+/// How long the agent of a stopping primary waits for the registry to receive the report that it is fenced.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same if commits wait for no standby. Only its report then keeps one that lacks the last of them from being elected.
+/// The same with asynchronous replication. It is longer, because only this report keeps the registry from electing a
+/// standby that lacks the last commits.
 const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the agent announces to the registry, in addition to its steps.
@@ -85,7 +86,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// That of an agent that does not run PostgreSQL itself.
+    /// The status of an agent that does not run PostgreSQL itself.
     pub fn without_lease(role: Role, epoch: u64) -> Status {
         Status { role, epoch, is_open: role == Role::Primary, ..Status::default() }
     }
@@ -95,12 +96,12 @@ impl Status {
         self.role == Role::Primary && self.is_open && self.has_lease()
     }
 
-    /// Also true if it needs none.
+    /// Whether the lease is valid, or none is needed.
     pub fn has_lease(&self) -> bool {
         self.lease_remaining().is_none_or(|left| left > guard::QUIT_BEFORE)
     }
 
-    /// `None` if it needs no lease.
+    /// The time left on the lease. `None` if none is needed.
     pub fn lease_remaining(&self) -> Option<Duration> {
         self.lease_deadline.map(|deadline| deadline.saturating_sub(guard::now()))
     }
@@ -121,7 +122,8 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// A group's only member has a running PostgreSQL when this returns. Any other starts it in the background.
+    /// Starts replication. For a group's only member, PostgreSQL is running on return;
+    /// otherwise it starts in the background.
     pub async fn start(
         config: &MemberConfig,
         settings: HostSettings,
@@ -149,7 +151,7 @@ impl Replicator {
             false => Host::open_dir(settings, true, tasks.clone()).await,
         };
         let host = host.context("PostgreSQL did not start")?;
-        // A new standby starts with it, so that it needs no restart.
+        // A new standby starts with the settings for streams, so that it needs no restart later.
         if saved.topology.has_streams && !host.installation().has_data() {
             host.config_files().set_has_streams(true).await?;
         }
@@ -172,7 +174,7 @@ impl Replicator {
         }
         member.edit_report(|report| report.epoch = saved.topology.epoch);
 
-        // Connections of its own, which that thread drives.
+        // The lease thread gets its own registry connections, so that it also drives their I/O.
         let own_api = {
             let _context = member.lease_thread.enter();
             Api::connect(&config.registry_nodes, credentials)?
@@ -180,7 +182,7 @@ impl Replicator {
         let reports = sync::run(member.clone(), own_api);
         tasks.spawn_on("replication reports", reports, &member.lease_thread);
         if !is_alone && member.host.postmaster().exists() {
-            // They are only leftovers, and no reason to leave PostgreSQL without an agent.
+            // End an earlier agent's leftover sessions. A failure must not keep this agent from starting.
             let _ = timeout(ADOPTION_TIMEOUT, member.host.server().end_former_sessions()).await;
         }
         tasks.spawn("replication", member.clone().run());
@@ -198,7 +200,7 @@ impl Replicator {
         self.member.status.subscribe()
     }
 
-    /// Shuts PostgreSQL down. A primary with standbys then tells the registry, which promotes one of them.
+    /// Shuts PostgreSQL down. A primary with standbys then reports that to the registry, which promotes a standby.
     pub async fn stop(&self) -> anyhow::Result<()> {
         let member = &self.member;
         let hands_over = member.host.members().has_standbys() && member.may_be_primary();
@@ -233,13 +235,13 @@ impl Member {
     async fn take_over(&self) -> anyhow::Result<()> {
         let host = &self.host;
         let is_running = host.postmaster().exists();
-        // Rebuilt state does not know of a clone or a rewind that was under way.
+        // State that was rebuilt after a loss has no record of an interrupted clone or rewind, so check the files.
         if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
             self.store.update(|saved| saved.data = Data::Incomplete).await?;
         }
         let saved = self.store.get();
         let topology = &saved.topology;
-        // Someone may have promoted it by hand.
+        // An operator may have promoted it by hand.
         if is_running && !host.installation().has_standby_signal() && saved.stage == Stage::Passive {
             host.postmaster().kill().await?;
         }

@@ -1,6 +1,7 @@
 //! Undoes `ALTER SYSTEM` for the settings that durability depends on.
 //!
-//! An override is not a fault of the member: a failover is what would lose the commits that it let through.
+//! An override does not make the member unhealthy. That would cause a failover, which could lose the commits that
+//! were acknowledged under the override.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,8 @@ impl Member {
         self.memory.lock().has_overrides
     }
 
-    /// The settings to reset, among those in the file and these. Without standbys, any list of them only adds durability.
+    /// The settings to reset, among those in `postgresql.auto.conf` and `in_force`. In a group without standbys,
+    /// `synchronous_standby_names` is left alone, since any value only adds durability.
     fn overrides(&self, in_force: &[String]) -> Vec<(&'static str, &'static str)> {
         let altered = self.host.installation().altered_settings();
         let mut found = RESETS.to_vec();

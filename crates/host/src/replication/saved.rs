@@ -14,19 +14,20 @@ use crate::disk;
 const FILE: &str = "replication.json";
 const FORMAT: u32 = 1;
 
-/// The default is a group's only member, which needs no file. `startup` decides whether a missing one was lost.
+/// The saved state. The default describes a group's only member, which needs no file. `startup` decides whether a
+/// missing file was lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     format: u32,
-    /// It has joined or has lost this file, and has not learnt its role yet.
+    /// The agent has just joined or has lost this file, and does not know its role yet.
     pub is_undecided: bool,
     pub has_had_standbys: bool,
     pub topology: Topology,
-    /// The last epoch in which it was the primary, or followed it.
+    /// The last epoch in which this member was the primary, or followed the primary.
     pub wal_epoch: u64,
     pub stage: Stage,
     pub data: Data,
-    /// The last request for a new clone that it has obeyed.
+    /// The revision of the last request for a new clone that this member has carried out.
     pub reinit_done: u64,
     pub diverged: Option<DivergedWal>,
 }
@@ -94,7 +95,7 @@ impl Store {
         tokio::task::spawn_blocking(move || store.write(change)).await?
     }
 
-    /// Waits for an update whose caller was cancelled.
+    /// Waits for any update that is still being written after its caller was cancelled.
     pub(super) async fn settle(&self) {
         // Nothing changes, so nothing can fail.
         let _ = self.update(|_| {}).await;
@@ -108,7 +109,7 @@ impl Store {
             return Ok(());
         }
         next.has_had_standbys |= !next.topology.is_single_member();
-        // A group that never had a standby needs no file, and so no room on the disk.
+        // A group that never had a standby writes no file, and so needs no disk space for it.
         if next.has_had_standbys || next.is_undecided {
             next.format = FORMAT;
             disk::write_durably(&path, &serde_json::to_vec_pretty(&next)?)?;
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_releases_open() {
+    fn files_written_by_earlier_releases_open() {
         let expected = [(1, ["vn-2", "vn-3"]), (2, ["vn-1", "vn-2"]), (2, ["vn-1", "vn-2"])];
         for (release, (wal_epoch, standbys)) in release_data::RELEASES.into_iter().zip(expected) {
             let folder = release_data::agent_folder(release, "vn-2");

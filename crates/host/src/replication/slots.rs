@@ -1,4 +1,4 @@
-//! Keeps one replication slot for each member that follows this one, and no other of Reeve's.
+//! Keeps one replication slot for each member that follows this one, and drops the slots of other members.
 
 use reeve_database::Error;
 use sqlx::PgConnection;

@@ -58,7 +58,8 @@ pub(super) async fn decide(
         store.update(forget).await?;
     }
     let saved = store.get();
-    // An earlier release may have joined for this agent. Without an answer, it is alone, as it was then.
+    // An earlier release may have done the join, and saved no role. If the registry is unreachable, run alone, as that
+    // release did.
     if !saved.is_undecided && saved.topology.is_single_member() && !data_dir.join("PG_VERSION").exists() {
         let _ = ask(store, name, api).await;
     }
@@ -66,7 +67,7 @@ pub(super) async fn decide(
     while store.get().is_undecided {
         if let Err(error) = ask(store, name, api).await {
             if !is_standby && is_configured_for_standbys(data_dir) {
-                // It may have been replaced, and nothing says whether it needs a lease.
+                // Stop a primary that had standbys: it may have been replaced, and its lease state is unknown.
                 guard::kill_postgres(data_dir).await?;
             }
             warn!(%error, "PostgreSQL accepts no write until the registry reports this member's role");
@@ -76,7 +77,7 @@ pub(super) async fn decide(
     Ok(())
 }
 
-/// Whether the state is that of a group's only member, though other files show that there have been more.
+/// Whether the state was lost: it describes a group's only member, but other files show that there were standbys.
 fn is_lost(saved: &Saved, agent_dir: &Path, data_dir: &Path) -> bool {
     saved.topology.is_single_member()
         && (is_configured_for_standbys(data_dir) || (!saved.has_had_standbys && guard::has_run(agent_dir)))

@@ -1,11 +1,11 @@
-//! Carries change streams across a change of primary, or leaves them without a slot, which makes a gap.
+//! Carries change streams across a change of primary. If that fails, a stream loses its slot and has a gap.
 //!
 //! ```text
 //! old primary   catch up ─► reject tenants ─► drain ─► write the record ─► shut down
 //! new primary   read the record ─► create its slots ─► delete the record ─► admit tenants
 //! ```
-//! The record travels in the WAL, and is deleted before any tenant can write again. So a member that finds it has no
-//! tenant's commit after it, and a slot created then misses nothing.
+//! The record travels in the WAL, and is deleted before any tenant can write again. So if a member finds the record,
+//! no tenant has committed since it was written, and a slot created at that point misses no change.
 //!
 //! On PostgreSQL 17 and later the new primary usually has copies of the slots already; see `slot_sync`.
 
@@ -34,10 +34,10 @@ const POLL: Duration = Duration::from_millis(10);
 /// While the primary serves, streams get this long to catch up, unless none of them advances for `STALL_MAX`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// While tenants are rejected: for their sessions to end, for the drain, and for creating the slots again.
+/// The timeout for each phase while tenants are rejected: ending their sessions, the drain, and recreating the slots.
 const CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Commits, so that the position is flushed, and follows also the commits that were not.
+/// Returns an LSN after all commits so far, including unflushed ones. It commits, so that this LSN gets flushed.
 const NOW: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
 const SLOTS: &str = "SELECT slot_name::text, datoid::int8, (confirmed_flush_lsn - '0/0')::int8 \
     FROM pg_replication_slots \
@@ -66,8 +66,9 @@ struct Record {
 }
 
 impl Record {
-    /// After a forced failover, sinks may have changes from a primary whose WAL this member lacks. A timeline in between
-    /// is from a recovery, or from an agent that does not know of records.
+    /// Whether the record is still valid. It is not after a forced failover, since sinks may have changes that this
+    /// member lacks. Nor is it after an extra timeline, which comes from a recovery or from an agent too old to know of
+    /// records.
     fn holds(&self, forced_epoch: u64, timeline: i64) -> bool {
         self.epoch >= forced_epoch && (self.timeline..=self.timeline + 1).contains(&timeline)
     }
@@ -83,7 +84,7 @@ impl Drop for Draining<'_> {
 }
 
 impl Member {
-    /// Passes on from the registry's answers whether the group has streams.
+    /// Applies each registry answer's flag for whether the group has streams.
     pub(super) async fn follow_wal_level(self: Arc<Member>) {
         let mut answers = self.answers.subscribe();
         loop {
@@ -109,7 +110,8 @@ impl Member {
         }
     }
 
-    /// Returns the streams that keep up. Tenants are served meanwhile, so a dead sink costs them nothing.
+    /// Waits for streams to catch up, and returns those that did.
+    /// Tenants are still served, so a dead sink does not affect them.
     pub(super) async fn catch_up_streams(&self) -> Slots {
         if self.host.tuning().logical_slots_on_disk().is_empty() {
             return Slots::new();
@@ -156,7 +158,8 @@ impl Member {
         Ok(record.slots.len())
     }
 
-    /// Call before tenants are admitted. A slot that cannot be created only costs its stream a gap.
+    /// Recreates the recorded slots. Call before tenants are admitted.
+    /// If a slot cannot be created, its stream has a gap.
     pub(super) async fn take_over_streams(&self) -> Result<(), Error> {
         *self.host.streams().registered.lock() = None;
         let topology = self.topology();
@@ -177,7 +180,8 @@ impl Member {
                 warn!(slot, %error, "a change stream's slot was not created, so it will have a gap");
             }
         }
-        // One that is finished after tenants have written would skip their changes.
+        // Cancel unfinished slot creations: a slot that is completed after tenants have written
+        // would skip their changes.
         loop {
             let unfinished = sqlx::query_scalar::<_, i64>(END_CREATIONS).bind(PREFIX);
             if unfinished.fetch_one(&mut session).await? == 0 {
@@ -187,7 +191,7 @@ impl Member {
         }
     }
 
-    /// After a forced failover, sinks may have changes that this member lacks.
+    /// Drops the streams' slots after a forced failover, because sinks may have changes that this member lacks.
     pub(super) async fn drop_slots_if_forced(&self) -> Result<(), Error> {
         let topology = self.topology();
         match topology.forced_epoch == topology.epoch {
@@ -196,7 +200,7 @@ impl Member {
         }
     }
 
-    /// Keeps a usable copy of the former primary's slot.
+    /// Creates a stream's slot, unless a usable copy of the former primary's slot exists.
     async fn create_slot(&self, session: &mut PgConnection, slot: &str, oid: i64) -> Result<(), Error> {
         sqlx::query(DROP_INVALID).bind(slot).execute(&mut *session).await?;
         let database = sqlx::query_scalar::<_, String>(SLOTLESS_DATABASE).bind(slot).bind(oid);
@@ -213,8 +217,9 @@ impl Member {
         Ok(())
     }
 
-    /// Call before following another member. A former primary's slots would keep its WAL for ever, and would pass for
-    /// complete if it were promoted again. Copies of the primary's slots stay, except across a forced failover.
+    /// Drops the streams' slots. Call before following another member: a former primary's slots would retain WAL for
+    /// ever, and look complete after another promotion. Copies of the primary's slots stay, except after a forced
+    /// failover.
     pub(super) async fn drop_stream_slots(&self) -> Result<(), Error> {
         if self.stream_slots_on_disk().is_empty() {
             return Ok(());
@@ -226,14 +231,15 @@ impl Member {
             // A running standby refuses to drop a copy.
             true if may_have_copies && was_forced => self.stop_standby().await?,
             true => return stream_cleanup::drop_slots(&self.host, None).await,
-            // `slot_sync` drops its own once it runs.
+            // Once PostgreSQL runs, `slot_sync` drops the slots that are not copies.
             false if may_have_copies && !was_forced => return Ok(()),
             false => self.host.postmaster().kill().await?,
         }
         let folder = self.host.settings().data_dir.join("pg_replslot");
-        // A shutdown removes temporary ones.
+        // List the slots again, because the shutdown has removed the temporary ones.
         for slot in self.stream_slots_on_disk() {
-            // As PostgreSQL does it: a start fails on half a slot, and deletes a folder with this ending.
+            // Rename atomically, as PostgreSQL does.
+            // A half-deleted slot would fail the next start, whereas a `.tmp` folder is simply deleted.
             reeve_storage::files::rename(&folder.join(&slot), &folder.join(format!("{slot}.tmp")))?;
         }
         Ok(())
@@ -245,7 +251,7 @@ impl Member {
         slots
     }
 
-    /// Its commits wait for no standby.
+    /// A session whose commits wait for no standby.
     async fn local_session(&self) -> Result<PgConnection, Error> {
         let mut session = self.host.server().control("postgres").await?;
         let local = sqlx::query("SET synchronous_commit = local");
@@ -254,7 +260,8 @@ impl Member {
     }
 }
 
-/// Returns those of the slots, or of all, whose sinks get everything that is committed now within the limit.
+/// Waits up to `limit` for sinks to receive everything committed so far, and returns the slots that caught up.
+/// `only` restricts the wait to those slots.
 async fn wait_for_slots(
     session: &mut PgConnection,
     only: Option<&Slots>,
@@ -290,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_holds_only_for_the_next_primary_and_not_after_a_forced_failover() {
+    fn a_record_is_valid_only_for_the_next_primary_and_not_after_a_forced_failover() {
         let record = Record { epoch: 5, timeline: 3, slots: Slots::new() };
         for (forced_epoch, timeline, expected) in
             [(0, 4, true), (0, 3, true), (5, 4, true), (6, 4, false), (0, 5, false), (0, 2, false)]

@@ -19,24 +19,26 @@ use super::member::Member;
 use super::topology::{Phase, Topology};
 use crate::guard;
 
-/// A silent node costs one call; the next goes to another node, before the lease ends.
+/// The shortest call timeout. After one call to an unresponsive node,
+/// there is time to try another before the lease expires.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(900);
-/// An answer that is too late to renew the lease still brings the topology.
+/// The longest call timeout. An answer that is too late to renew the lease still brings the topology.
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 12;
-/// An urgent member asks a slow registry less often.
+/// The urgent interval grows by this for each unanswered call, so that a slow registry gets fewer reports.
 const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);
-/// For a situation that has been urgent for longer than `URGENT_MAX`.
+/// The interval between reports once a situation has been urgent for longer than `URGENT_MAX`.
 const LASTING_PERIOD: Duration = Duration::from_millis(250);
 const URGENT_MAX: Duration = Duration::from_secs(10);
 const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
 /// A standby that has received nothing for this long expects an election.
 pub(super) const QUIET_MS: u64 = 2_000;
-/// A change of policy during a call has the same reason as a revocation, so one refusal is not proof.
+/// Consecutive refusals after which this member counts as removed. One is not proof: a change of policy during a call
+/// gives the same error as a revocation.
 const REFUSALS_MAX: u32 = 3;
-/// Fewer in a row are what a change of the registry's leader costs.
+/// Consecutive failures at which a warning is logged. Fewer are normal when the registry changes its leader.
 const FAILURES_LOGGED_AT: u64 = 3;
 
 /// One answer of the registry.
@@ -45,7 +47,7 @@ pub(super) struct Answer {
     pub topology: Topology,
     pub has_lease: bool,
     pub admission_version: u64,
-    /// Not 0: the registry waits for this member to confirm that admission.
+    /// The revision with which this member must confirm the admission version. 0: the registry waits for none.
     awaited_revision: u64,
     needed_wal_mb: Option<u64>,
     /// The role and epoch in the report that it answers.
@@ -62,7 +64,7 @@ pub(super) async fn call(
     Ok(api.agents().sync_replication(request).await?.into_inner())
 }
 
-/// Whether the registry cannot have groups with standbys.
+/// Whether the registry is too old to support groups with standbys.
 pub(super) fn is_unsupported(status: &Status) -> bool {
     status.code() == Code::Unimplemented || reason(status) == Some(ErrorReason::ClusterVersionTooLow)
 }
@@ -71,7 +73,7 @@ fn is_removal(status: &Status) -> bool {
     matches!(reason(status), Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked))
 }
 
-/// Calls overlap, so that a slow registry still gets two reports a second, and each change at once.
+/// Sends reports. Calls overlap, so that even a slow registry gets two reports a second, and each change at once.
 pub(super) async fn run(member: Arc<Member>, api: Api) {
     let mut exchange = Exchange {
         member: &member,
@@ -102,7 +104,7 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 // Either way, it is time for the next report.
                 _ = timeout_at(due, member.report_changed.notified()), if has_room => break,
             };
-            // An earlier call that is still being retried would replace this report with an older one.
+            // After a success, cancel earlier calls: a retry of one would replace this report with an older one.
             let first = if call.result.is_ok() { 0 } else { index };
             calls.drain(first..=index);
             exchange.take(call);
@@ -145,7 +147,7 @@ struct Exchange<'a> {
 impl Exchange<'_> {
     fn take(&mut self, call: Call) {
         let member = self.member;
-        // A registry that is slow, and not silent, must get the time that it needs.
+        // Adapt the timeout, so that a slow but working registry gets the time that it needs.
         self.timeout = (call.sent.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
         self.is_old_registry = call.result.as_ref().is_err_and(is_unsupported);
         let known = member.topology();
@@ -189,7 +191,7 @@ impl Exchange<'_> {
         }
     }
 
-    /// Calls that overlap may be refused for one reason, and count as one.
+    /// Counts refusals, and returns whether this member was removed. Overlapping calls count as one refusal.
     fn is_removed(&mut self, call: &Call) -> bool {
         self.refusals = match self.refusals {
             _ if !call.result.as_ref().is_err_and(is_removal) => None,
@@ -249,7 +251,7 @@ fn parse(
     })
 }
 
-/// Whether the registry's next answer may differ from its last.
+/// Whether to report more often, because the topology is likely to change soon.
 fn is_urgent(member: &Member, topology: &Topology) -> bool {
     let (report, status) = (member.report(), member.status.borrow().clone());
     let is_awaited = member.answers.borrow().as_ref().is_some_and(|a| a.awaited_revision > 0);

@@ -111,8 +111,8 @@ pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
 /// Removes each timeline's first segment if it ends before the timeline begins. PostgreSQL must be stopped.
 ///
 /// That segment begins with a copy of the previous timeline's WAL, which a standby receives again. If the standby stops
-/// during that, PostgreSQL prefers the incomplete copy to the original, and fails every start. A segment is removed only
-/// if the original has all of its bytes.
+/// during that, PostgreSQL prefers the incomplete copy to the original, and fails every start. A segment is removed
+/// only if the original has all of its bytes.
 pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
     let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
     for (name, segment) in &segments {

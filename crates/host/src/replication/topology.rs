@@ -1,4 +1,4 @@
-//! What the registry wants of this agent's group, parsed from its answer.
+//! Parses the topology that the registry assigns to this agent's group.
 
 use reeve_domain::values::Name;
 use reeve_proto::v1::{self, ReplicationPhase};
@@ -10,7 +10,7 @@ use crate::mutant;
 /// Networks over which members reach each other, by preference. Without these, a member's first endpoint is used.
 const NETWORKS: [&str; 2] = ["replication", "default"];
 
-/// The default is a group that has only this member.
+/// A group's topology. The default is a group that has only this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Topology {
     pub epoch: u64,
@@ -23,7 +23,7 @@ pub(super) struct Topology {
     pub abandoned_epochs: Vec<u64>,
     pub reinit_revision: u64,
     pub system_identifier: String,
-    /// 0: the default.
+    /// The lease length. 0: the default.
     #[serde(default)]
     pub lease_ms: u64,
     /// Empty outside a switchover, and from a registry of release 0.1.
@@ -32,7 +32,7 @@ pub(super) struct Topology {
     /// A tenant of the group has a change stream.
     #[serde(default)]
     pub has_streams: bool,
-    /// The same for a stream whose tables are not checked yet.
+    /// A tenant of the group has a new stream, whose tables are not checked yet.
     #[serde(default)]
     pub has_new_streams: bool,
     /// A database is damaged on the leader and not here, so only an operator may have this member cloned again.
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_member_sees_its_own_part() {
+    fn each_member_parses_its_own_role() {
         let [primary, standby, removed] = ["a", "b", "x"].map(|own| Topology::parse(wire(), own).unwrap());
         assert!(primary.is_primary_here() && !standby.is_led_here() && !removed.is_led_here());
         assert_eq!(removed.phase, Phase::Removed);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_cannot_be_obeyed_is_refused() {
+    fn an_invalid_topology_is_refused() {
         let damages: [fn(&mut v1::Topology); 3] = [
             |wire| wire.phase = 99,
             |wire| wire.members[1].name = "b\" all".to_owned(),

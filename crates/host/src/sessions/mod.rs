@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::handle::Host;
 
-/// Between two checks for sessions.
+/// The interval between checks for sessions.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const POLLS_MAX: u32 = 75;
 
@@ -41,15 +41,15 @@ impl TerminationProgress {
     }
 }
 
-/// Those of the processes `$1` that have not logged in yet.
+/// The processes in `$1` that have not logged in yet.
 const CONNECTING: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
     SELECT a.pid FROM pg_stat_activity a WHERE a.usesysid IS NOT NULL OR a.backend_type <> 'client backend')";
 /// `authentication_timeout` gives a client ten seconds for its startup packet, and ten more for its password.
 const CONNECTING_MAX: Duration = Duration::from_secs(21);
 
-/// Waits until every backend that is connecting now has logged in or exited, since each is judged by the HBA rules from
-/// when it connected. One of these logins that still shows no session by then is stalling (`post_auth_delay`), and is
-/// ended.
+/// Waits until every backend that is connecting now has logged in or exited, since each uses the HBA rules from when
+/// it connected. After `CONNECTING_MAX`, a backend of one of `logins` that is still connecting is stalling (with
+/// `post_auth_delay`), and is terminated.
 pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     let until = Instant::now() + CONNECTING_MAX;
     let mut pending = host.postmaster().processes()?;
@@ -73,7 +73,7 @@ pub async fn end_all_of(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     end_those(host, logins, host.postmaster().processes()?).await
 }
 
-/// Ends those of these processes that are of the logins, and waits until they are gone.
+/// Terminates the processes in `those` that belong to `logins`, and waits until they are gone.
 async fn end_those(host: &Host, logins: &[Ident], mut those: Vec<i32>) -> Result<(), Error> {
     for _ in 0..POLLS_MAX {
         let living = host.postmaster().processes_of(logins)?;

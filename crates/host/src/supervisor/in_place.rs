@@ -1,6 +1,7 @@
 //! Restarts the primary of a group with standbys as the primary, without an election.
 //!
-//! Only that can lower a limit such as `max_connections`: a standby needs at least the value in the WAL that it replays.
+//! Only that can lower a limit such as `max_connections`:
+//! a standby needs at least the value in the WAL that it replays.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,8 @@ const POLL: Duration = Duration::from_millis(20);
 const START_MAX: Duration = Duration::from_secs(60);
 
 impl Supervisor {
-    /// `has_lease` must hold for as long as it runs. After an error the caller must kill what is left.
+    /// Restarts the primary while `has_lease` returns true.
+    /// After an error the caller must kill any remaining processes.
     pub(crate) async fn restart_as_primary(&self, has_lease: impl Fn() -> bool) -> Result<(), Error> {
         let failed = |why: &str| Error::retry("START", format!("PostgreSQL did not restart: {why}"));
         self.postmaster.shut_down().await?;

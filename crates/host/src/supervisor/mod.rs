@@ -92,8 +92,8 @@ impl Supervisor {
         self.bring_up().await
     }
 
-    /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the
-    /// children of a killed postmaster hold its shared memory for a moment.
+    /// Starts the postmaster. If it exits at once, it is started again with backoff, because the children of a killed
+    /// postmaster hold its shared memory for a moment. All these attempts count as one start.
     ///
     /// In a group with standbys this only waits: replication starts PostgreSQL there, and never as a primary.
     pub(crate) async fn bring_up(&self) -> Result<(), Error> {
@@ -124,7 +124,8 @@ impl Supervisor {
     }
 
     async fn accepts_connections(&self) -> bool {
-        // A refusal during a shutdown also closes the agent's idle sessions, which a smart shutdown waits for.
+        // Connect during a shutdown too: the refusal makes the agent close its idle sessions,
+        // for which a smart shutdown waits.
         self.postmaster.status().is_some_and(|status| status != "starting")
             && self.server.control("postgres").await.is_ok()
     }

@@ -9,7 +9,7 @@ use super::Supervisor;
 use crate::guard;
 
 const NO_LISTENER: &str = "--listen_addresses=";
-/// Replay then stops before the first commit that it had not replayed, for longer than any pause has to be put back.
+/// Holds replay before the next commit, for far longer than the agent needs to restore an operator's pause.
 const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
 
 /// Whether a standby accepts TCP connections. Its Unix socket is always there.
@@ -35,7 +35,7 @@ impl Supervisor {
 
     /// Starts PostgreSQL as a standby if it is down and the backoff allows. Does not wait for it; call it repeatedly.
     ///
-    /// `repair` gets the data directory before each start, when none of PostgreSQL's processes is left.
+    /// `repair` is called with the data directory before each start, when none of PostgreSQL's processes is left.
     pub(crate) async fn keep_standby_running(
         &self,
         listener: Listener,

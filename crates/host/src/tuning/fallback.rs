@@ -22,9 +22,9 @@ const NO_MESSAGE: &str = "PostgreSQL ended without a message while it started; s
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub values: Values,
-    /// What is left to fall back to.
+    /// The last good values that are still available as a fallback.
     last_good: Values,
-    /// The settings that were taken back, each with PostgreSQL's message. They count as rejected if this attempt works.
+    /// The settings that were reverted, each with PostgreSQL's message. They count as rejected if this attempt works.
     pub blamed: Values,
 }
 
@@ -33,8 +33,8 @@ impl Attempt {
         Attempt { values: accepted.clone(), last_good: last_good.clone(), blamed: Values::new() }
     }
 
-    /// The attempt after this one, which failed with `output`. It takes back as few settings as the message allows.
-    /// `None`: nothing is left to take back, so the settings are not the cause.
+    /// The next attempt, after this one failed with `output`. It reverts as few settings as the message allows.
+    /// `None`: nothing is left to revert, so the settings are not the cause.
     pub(crate) fn next(mut self, output: &str, restart_only: &BTreeSet<String>) -> Option<Attempt> {
         let message = error_message(output);
         let mentions = |parts: &[&str]| message.as_ref().is_some_and(|m| parts.iter().any(|p| m.contains(p)));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_likeliest_settings_are_taken_back_first() {
+    fn the_likeliest_settings_are_reverted_first() {
         let (new, old) = ("shared_buffers=9 work_mem=2 min_wal_size=2", "shared_buffers=1");
         let wal = "FATAL:  22023: \"min_wal_size\" must be at least twice \"wal_segment_size\"";
         let unknown =

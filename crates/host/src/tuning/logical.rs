@@ -1,7 +1,7 @@
 //! Decides whether PostgreSQL runs with `wal_level = logical`, and keeps it able to start after that is lowered.
 //!
-//! An instance that this release creates always does. One of an earlier release does while its group has change
-//! streams, or once an operator has set it.
+//! An instance that this release creates always uses it. An instance from an earlier release uses it while its group
+//! has change streams, or once an operator has set it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,10 +12,10 @@ use tracing::info;
 
 use super::{Tuning, Values};
 
-/// In the agent's state directory. It exists while the group has streams, for a start without the registry.
+/// A file in the agent's state directory that exists while the group has streams, for a start without the registry.
 pub(crate) const STREAMS_FILE: &str = "logical-wal";
-/// In the data directory of an instance that always runs with it. Clones, rewinds and base backups copy the file, so a
-/// standby has its primary's level from its first start.
+/// A file in the data directory of an instance that always uses `wal_level = logical`. Clones, rewinds and base backups
+/// copy the file, so a standby has its primary's level from its first start.
 const MARKER: &str = "reeve_logical_wal";
 /// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
 const RESERVED: usize = 20;
@@ -27,7 +27,7 @@ const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
 /// Whether the group has streams.
 pub(crate) struct LogicalWal {
     pub(crate) has_streams: AtomicBool,
-    /// Counts the reloads that changed this.
+    /// Counts the reloads that applied a change of this flag.
     pub reloads: AtomicU32,
 }
 
@@ -82,7 +82,7 @@ impl Tuning {
         vec!["--wal_level=logical".to_owned(), format!("--max_replication_slots={slots}")]
     }
 
-    /// Their names. Needs no running server.
+    /// The names of the logical slots, read from the data directory. Needs no running server.
     pub(crate) fn logical_slots_on_disk(&self) -> Vec<String> {
         logical_slots(&self.installation.settings().data_dir.join("pg_replslot"))
     }
@@ -100,7 +100,7 @@ pub(crate) fn settings() -> Vec<(String, String)> {
 fn logical_slots(folder: &Path) -> Vec<String> {
     let is_logical = |name: &String| {
         let state = fs::read(folder.join(name).join("state")).unwrap_or_default();
-        // PostgreSQL deletes a folder with that ending when it starts.
+        // PostgreSQL deletes `.tmp` folders when it starts.
         !name.ends_with(".tmp") && state.get(DATABASE_BYTES).is_some_and(|oid| oid != [0; 4])
     };
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();

@@ -35,7 +35,7 @@ fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     Path::new(path.trim_start_matches('/')).ancestors().filter_map(limit).min()
 }
 
-/// The shares that PostgreSQL's manual suggests for a dedicated server.
+/// The default memory settings, using the fractions that PostgreSQL's manual suggests for a dedicated server.
 pub(super) fn defaults(memory_mb: u64, max_connections: u32) -> Values {
     let shared_buffers = (memory_mb / 4).max(16);
     let cache = (memory_mb * 3 / 4).max(16);

@@ -1,4 +1,5 @@
-//! The values of PostgreSQL's settings: sized defaults, the group's settings, and what is left of them after a failed start.
+//! Computes PostgreSQL's settings from the sized defaults and the group's settings,
+//! and reverts some after a failed start.
 
 pub(crate) mod fallback;
 pub(crate) mod logical;
@@ -77,8 +78,9 @@ impl Tuning {
         }
     }
 
-    /// Call when the postmaster has exited without ever answering. The next start is without the likeliest cause.
-    /// Returns whether postgresql.conf must be written again. The caller holds the lock of the generated files.
+    /// Reverts the settings that most likely caused a failed start. Call when the postmaster has exited without ever
+    /// answering. Returns whether postgresql.conf must be written again. The caller holds the lock of the generated
+    /// files.
     pub(crate) fn take_back_settings(&self) -> bool {
         let output = read_from(&self.installation.startup_log(), self.output_offset.load(Ordering::SeqCst));
         let before = self.stored.lock().clone();
@@ -114,7 +116,7 @@ impl Tuning {
         Ok(())
     }
 
-    /// A full disk under the agent must not keep PostgreSQL from starting.
+    /// Saves the settings, and only logs a failure: a full disk must not keep PostgreSQL from starting.
     fn store_or_warn(&self, stored: StoredSettings) {
         if let Err(error) = stored.write(&self.installation.settings.state_dir) {
             warn!(%error, "the state of the group's settings could not be saved");
@@ -131,7 +133,7 @@ impl Tuning {
         control.limits_above(&values)
     }
 
-    /// Returns when the primary is to restart and stay the primary.
+    /// Waits for a request to restart the primary in place.
     pub(crate) async fn take_in_place_request(&self) {
         let request = &self.in_place_request;
         // The sender lives as long as `self`.
@@ -142,7 +144,7 @@ impl Tuning {
 
 fn read_from(path: &Path, offset: u64) -> io::Result<String> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    // A shorter file was rotated in between.
+    // If the file is shorter than the offset, it was rotated meanwhile.
     if offset <= file.metadata()?.len() {
         file.seek(SeekFrom::Start(offset))?;
     }

@@ -86,7 +86,7 @@ mod tests {
     use crate::release_data;
 
     #[test]
-    fn the_files_of_releases_open() {
+    fn files_written_by_earlier_releases_open() {
         for release in release_data::RELEASES {
             let folder = release_data::agent_folder(release, "vn-1");
             let stored = StoredSettings::read(&folder.path().join("doors")).unwrap();

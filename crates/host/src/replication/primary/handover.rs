@@ -18,16 +18,18 @@ use crate::postmaster::activity::Activity;
 use crate::replication::member::Member;
 
 const SEGMENT_BYTES: i64 = 16 << 20;
-/// Two are on their way at a time, and a commit waits behind them. The last two of a segment are left for commits.
+/// The size of one filler record. At most two are in flight, since commits queue behind them. The last two chunks of
+/// a segment are left free for commits.
 const CHUNK_BYTES: i64 = 256 << 10;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// Longer than the registry waits before it cancels a switchover.
+/// How long a switchover's target may make no progress.
+/// Longer than the registry waits before it cancels the switchover.
 const TARGET_STALL_MAX: Duration = Duration::from_secs(60);
-/// A connection that ends after such a stall has timed out. One that ends sooner was closed by a standby that stops.
+/// A standby that disconnects after stalling this long has timed out. One that disconnects sooner has shut down.
 const TIMED_OUT_MS: u64 = 3_500;
-/// How long the registry gets to add a standby that has caught up to the quorum, without which it is not elected.
+/// How long to wait for the registry to add a caught-up standby to the quorum. Only a quorum member can be elected.
 const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// Once the successor has everything, the other standbys and the archiver get this long.
 const OTHERS_WAIT: Duration = Duration::from_millis(300);
@@ -41,7 +43,7 @@ const SENDERS: &str = "SELECT application_name, pid, coalesce(flush_lsn - '0/0',
 /// A standby's name, the process that sends it WAL, how much it has flushed, and where it last wrote.
 type Sender = (String, i32, i64, i64);
 
-/// The standbys of which one is to take over.
+/// The standbys that may take over.
 struct Successors {
     standbys: BTreeMap<String, Progress>,
     advanced_at: Instant,
@@ -50,9 +52,10 @@ struct Successors {
 
 #[derive(Default)]
 struct Progress {
-    /// After a reconnection a standby receives its segment again from the start, which only this position shows.
+    /// The write position. Only this shows progress while a reconnected standby receives its
+    /// segment again from the start.
     written: i64,
-    /// It is waited for while it is not connected.
+    /// Whether to keep waiting for the standby while it is disconnected.
     may_return: bool,
 }
 
@@ -68,7 +71,8 @@ impl Member {
         }
     }
 
-    /// Call after the shutdown checkpoint. A sender exits once its standby has flushed that, or has timed out.
+    /// Waits for the WAL senders to exit. Call after the shutdown checkpoint: each exits once its standby has flushed
+    /// that checkpoint, or has timed out.
     pub(super) async fn wait_for_last_wal(&self) {
         let awaited = std::mem::take(&mut self.memory.lock().awaited_senders);
         let is_awaited = |pid: &i32| awaited.is_empty() || awaited.contains(pid);
@@ -84,7 +88,7 @@ impl Member {
         }
     }
 
-    /// Returns the standbys that have caught up.
+    /// Fills the current segment, and returns the standbys that have caught up.
     async fn send_wal_ahead(&self, target: &str) -> Result<Vec<Sender>, Error> {
         let mut session = self.host.server().control("postgres").await?;
         let connected = senders(&mut session).await?;
@@ -160,7 +164,8 @@ impl Member {
 }
 
 impl Successors {
-    /// The target; or else the quorum, which an election chooses from; or else those that may yet join it.
+    /// Chooses the target if there is one, or else the connected quorum members.
+    /// With no quorum, all connected standbys.
     fn choose(target: &str, quorum: &[String], connected: &[Sender]) -> Successors {
         let names: Vec<String> = match (target, quorum) {
             ("", []) => connected.iter().map(|(name, ..)| name.clone()).collect(),
@@ -193,7 +198,7 @@ impl Successors {
     }
 }
 
-/// Clones stream WAL too, under a name that has a space and so is no member's.
+/// Lists the WAL senders. Those of clones are included, but their name has a space and so matches no member.
 async fn senders(session: &mut PgConnection) -> Result<Vec<Sender>, Error> {
     let mut senders: Vec<Sender> = sqlx::query_as(SENDERS).bind(REPLICATOR).fetch_all(session).await?;
     senders.retain(|(name, ..)| !name.contains(' '));
@@ -209,7 +214,8 @@ mod tests {
         let senders = |names: &str| -> Vec<Sender> {
             names.split_whitespace().map(|n| (n.to_owned(), 1, 5, 5)).collect()
         };
-        // The target, the quorum, who is connected at first and later, who has stalled, and who is still waited for.
+        // The target, the quorum, and the standbys that are connected at first, connected later, stalled,
+        // and still awaited.
         for (target, quorum, first, later, stalled, expected) in [
             ("b", "c", "c", "c", "", "b"),
             ("", "b c", "b r", "b c r", "", "b"),

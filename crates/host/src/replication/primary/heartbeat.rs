@@ -48,7 +48,8 @@ pub(super) struct Heartbeat {
     beats: VecDeque<Beat>,
     standbys: BTreeMap<String, Progress>,
     lost_slots: BTreeSet<String>,
-    /// A quorum's revision, and a position written after every walsender had begun to use it.
+    /// A quorum's revision, and an LSN written after every walsender began to use that quorum.
+    /// Flushing it confirms the quorum.
     barrier: Option<(u64, u64)>,
     confirmed: Option<u64>,
     /// What the promotion or the quorum waits for, since when, and whether that was logged.
@@ -121,11 +122,11 @@ impl Heartbeat {
                 let is_waiting = self.poll(&mut session).await?;
                 let next = match is_waiting {
                     true => Instant::now() + (began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX),
-                    // Change streams send only what a poll has shown the quorum to have.
+                    // Poll often: change streams send only the WAL that a poll has shown the quorum to have flushed.
                     false if self.member.host.tuning().has_streams() => Instant::now() + POLL_MAX,
                     false => began + period,
                 };
-                // A new quorum is polled for at once.
+                // Poll at once when the quorum changes.
                 if let Ok(Err(_)) = timeout_at(next.min(began + period), self.applied.changed()).await {
                     return Err(Error::retry("STOP", "it is no longer the primary"));
                 }
@@ -182,7 +183,7 @@ impl Heartbeat {
         }
 
         let acknowledged = self.acknowledged(&quorum);
-        // Before any barrier: the registry relies on a new quorum once that has flushed it.
+        // Update this before confirming a quorum, because the registry relies on the new quorum from then on.
         self.member.host.streams().safe_lsn.send_replace(acknowledged);
         let renewal = self.beats.iter().rev().find(|beat| beat.lsn <= acknowledged);
         if let Some(beat) = renewal.filter(|_| !quorum.standbys.is_empty()) {
@@ -192,7 +193,7 @@ impl Heartbeat {
         let is_in_use = senders.iter().all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
         let has_overrides = self.member.has_overrides();
         match self.barrier {
-            // Commits may not have waited meanwhile, so a new barrier must follow them.
+            // Commits may not have waited for the quorum meanwhile, so it needs a new barrier after them.
             Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
                 (self.barrier, self.confirmed) = (None, None);
             }
@@ -225,7 +226,7 @@ impl Heartbeat {
         Ok(!is_renewed || is_promoting || !is_confirmed)
     }
 
-    /// Logs a wait that lasts, and reports a quorum that stays out of force.
+    /// Logs a long wait, and reports an error if the quorum's setting does not take effect.
     fn note_wait(&mut self, awaited: Option<&'static str>, is_promoting: bool, now: Instant) {
         if self.waiting.map(|(what, ..)| what) != awaited {
             self.waiting = awaited.map(|what| (what, now, false));
@@ -274,7 +275,7 @@ impl Heartbeat {
             }
         };
         self.member.edit_report(|report| {
-            // This task ends a moment after the primary does.
+            // Check the role, because this task ends a moment after the member stops being the primary.
             if report.role() == MemberRole::Primary {
                 report.standbys = self.standbys.iter().map(standby).collect();
                 report.timeline = Segment::parse(segment).map_or(0, |segment| segment.timeline);

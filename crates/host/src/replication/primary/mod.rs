@@ -1,4 +1,4 @@
-//! The leader of a group with standbys: its promotion, its quorum, when it admits tenants, and how it ends.
+//! Runs the leader of a group with standbys: promotes it, applies its quorum, admits tenants, and stops it.
 
 mod handover;
 mod heartbeat;
@@ -37,7 +37,7 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The checkpoint after a promotion waits at most this long for the opening, which it would slow down.
+/// How long the checkpoint after a promotion waits for tenants to be admitted, since it would slow that down.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ impl Member {
             self.report_stopped().await;
         }
         self.edit_report(|report| report.promotion_failed = true);
-        // With other members the registry begins an election now. Alone, it does so once this one is a standby.
+        // The registry now begins an election. If this is the only member, that needs it to run as a standby first.
         if !self.host.postmaster().exists() {
             let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
@@ -91,7 +91,7 @@ impl Member {
         if self.host.supervisor().listener() != Listener::On {
             return Err(Error::retry("PROMOTE", "its PostgreSQL does not listen on the network yet"));
         }
-        // Sessions that were reading would be able to write.
+        // End the standby's read sessions, which could otherwise write after the promotion.
         self.host.set_mode(Mode::Closed).await?;
         self.host.streams().safe_lsn.send_replace(0);
         let topology = self.topology();
@@ -111,7 +111,7 @@ impl Member {
             sleep(FAST_POLL).await;
         }
         info!(epoch = topology.epoch, "promoted PostgreSQL");
-        // Before any standby can copy them. It is repeated, if need be, before tenants are admitted.
+        // Drop the slots before any standby can copy them. A failure is retried before tenants are admitted.
         self.note("streams", self.drop_slots_if_forced().await);
         failpoint::at("promote", false, Failpoint::After).await;
         Ok(())
@@ -140,7 +140,7 @@ impl Member {
     async fn wait_for_end(&self, last_beat: watch::Receiver<Instant>) -> &'static str {
         let (mut needed_since, mut shutdown) = (Instant::now(), None);
         loop {
-            // First, because the guard has then stopped it.
+            // Check the lease first: if it has expired, that is why the guard has stopped PostgreSQL.
             if self.lease.has_run_out() {
                 return "neither the registry nor the standbys have renewed its lease";
             }
@@ -171,7 +171,7 @@ impl Member {
         self.host.installation().control_file().await.ok()?.shutdown_lsn()
     }
 
-    /// Ends what is left of the primary, and tells the registry before anything is written to disk.
+    /// Stops the primary's remaining processes, and reports that to the registry before anything is written to disk.
     async fn report_end(&self) {
         if self.host.postmaster().is_shutting_down() && self.shutdown_lsn().await.is_some() {
             self.wait_for_last_wal().await;
@@ -182,7 +182,7 @@ impl Member {
 
     async fn report_stopped(&self) {
         let shutdown_lsn = self.shutdown_lsn().await;
-        // One edit: the registry decides on the first report without a primary.
+        // Change all fields in one edit: the registry acts on the first report that shows no primary.
         self.edit_report(|report| {
             report.set_role(MemberRole::Stopped);
             report.standbys.clear();
@@ -190,7 +190,7 @@ impl Member {
         });
     }
 
-    /// Keeps the lease and the settings in line with the topology, and names the quorum that they are in effect for.
+    /// Applies each new topology to the lease and the settings, and publishes the applied quorum's revision.
     async fn apply_quorums(&self, applied: watch::Sender<Option<u64>>, is_new: bool) -> Infallible {
         let mut changes = self.store.watch();
         // Whether the checkpointer is known to have seen a non-empty `synchronous_standby_names`.
@@ -287,7 +287,7 @@ impl Member {
         .await;
     }
 
-    /// Until then, `pg_rewind` takes this server to be on its former timeline.
+    /// Checkpoints on the new timeline. Until then, `pg_rewind` sees this server as still on its former timeline.
     async fn checkpoint_after_promotion(&self) {
         let _ = timeout(CHECKPOINT_DELAY, self.host.wait_until_primary()).await;
         self.persist("checkpoint", async || {
@@ -329,7 +329,7 @@ impl Member {
     }
 }
 
-/// Runs concurrently with a step of a promotion, and names the step if it takes long.
+/// Runs concurrently with a step of a promotion, and logs the step's name if it takes long.
 async fn log_wait(what: &'static str) -> Infallible {
     sleep(WAIT_LOGGED_AFTER).await;
     info!("the promotion waits for {what}");

@@ -1,4 +1,4 @@
-//! Counts the commits in WAL that a new primary never received. WAL without any is neither kept nor reported.
+//! Counts the commits in WAL that a new primary never received. WAL without commits is neither kept nor reported.
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
@@ -18,7 +18,7 @@ impl Member {
     pub(super) async fn count_commits(&self, timeline: u32, from: u64, end: u64) -> Option<u64> {
         let mut command = self.host.installation().command("pg_waldump");
         command.arg("--path").arg(self.host.settings().data_dir.join("pg_wal"));
-        // A heartbeat may have begun before the fork.
+        // Read from the start of the segment, to recognize a heartbeat transaction that began before the fork.
         command.arg(format!("--start={}", Lsn(from - from % SEGMENT_BYTES)));
         command.args([format!("--end={}", Lsn(end)), format!("--timeline={timeline}")]);
         command.stdout(Stdio::piped()).stderr(Stdio::null());
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heartbeats_aborts_and_commits_before_the_fork_do_not_count() {
+    fn only_commits_after_the_fork_count_except_heartbeats() {
         let beat = ("LogicalMessage", "MESSAGE transactional, prefix \"reeve\"; payload (0 bytes): ");
         let foreign = ("LogicalMessage", "MESSAGE transactional, prefix \"shop\"; payload (0 bytes): ");
         let insert = ("Heap", "INSERT off 1 flags 0x00, blkref #0: rel 1663/5/16392 blk 0");

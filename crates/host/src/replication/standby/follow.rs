@@ -44,7 +44,7 @@ impl Member {
     async fn follow_step(&self) -> Result<(), Error> {
         let saved = self.store.get();
         let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
-        // A clone that can only fail would keep the healthy copy from following the primary.
+        // Do not repeat a clone of a damaged primary: it would fail, and keep this healthy copy from streaming.
         let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
         let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
         let why = if !self.host.installation().has_data() {
@@ -56,7 +56,7 @@ impl Member {
         } else if is_on_timeline {
             let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
             match stranded.await {
-                // The next step keeps its WAL first.
+                // Do not clone yet: the next step first saves the diverged WAL.
                 LEFT_HISTORY => return Ok(()),
                 why => why,
             }
@@ -89,8 +89,8 @@ impl Member {
         }
     }
 
-    /// Compares its WAL with the leader's before it streams: a history that it cannot follow would keep it from
-    /// starting. Returns why it needs a clone, if it does.
+    /// Compares this member's history with the leader's before streaming, because PostgreSQL does not start on a
+    /// history that it cannot follow. Returns the reason if a clone is needed.
     async fn join_timeline(&self) -> Result<Option<&'static str>, Error> {
         let data_dir = &self.host.settings().data_dir;
         let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
@@ -132,7 +132,7 @@ impl Member {
         Ok(failed.err().map(|_| "its rewind failed"))
     }
 
-    /// `None` if PostgreSQL cannot tell.
+    /// Waits until the end of this member's WAL is known. `None` if PostgreSQL cannot determine it.
     async fn wait_for_end_of_wal(&self, mut observed: watch::Receiver<Observed>) -> Option<u64> {
         let mut activity = Activity::begin();
         loop {
@@ -203,7 +203,8 @@ impl Member {
             );
             return Err(Error::permanent("NO_POSTGRES", why));
         }
-        // A directory that is incomplete was checked before it became so. One without pg_control can only be replaced.
+        // Skip the identity check for an incomplete directory, which was checked before its rebuild began, and for
+        // one without pg_control, which can only be replaced.
         let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
         let saved = self.store.get();
         if !self.host.installation().has_data() || !has_control_file || saved.data == Data::Incomplete {

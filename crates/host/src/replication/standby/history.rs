@@ -13,11 +13,12 @@ use crate::replication::timeline::History;
 
 pub(in crate::replication) const LEFT_HISTORY: &str =
     "it was promoted by hand, or has otherwise left the primary's history";
-/// It may have acknowledged any WAL.
+/// Stands for an unknown point of divergence: the standby may have acknowledged any WAL.
 const UNKNOWN: u64 = u64::MAX;
-/// A promotion removes `standby.signal` a moment before it ends recovery.
+/// How long to wait for recovery to end. A promotion removes `standby.signal` a moment before that.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Tenants are already refused, and the command that promoted it gets its answer instead of a broken connection.
+/// The delay before the kill, so that the command that promoted the standby gets its response.
+/// Tenants are already refused.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -25,7 +26,7 @@ const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_la
     WHERE NOT pg_is_in_recovery()";
 
 impl Member {
-    /// Set while it is off the primary's history: it has acknowledged no WAL after this position.
+    /// If this member has left the primary's history, the position after which it has acknowledged no WAL.
     pub(in crate::replication) fn left_history_at(&self) -> Option<u64> {
         match self.store.get().data {
             Data::Diverged(lsn) => Some(lsn),
@@ -33,8 +34,8 @@ impl Member {
         }
     }
 
-    /// Kills a standby that is not in recovery, or may not have been since the agent last saw it.
-    /// `is_suspect`: PostgreSQL has refused a function that only a standby has.
+    /// Kills a standby that has left recovery, or may have left it since the agent last checked.
+    /// `is_suspect`: PostgreSQL has refused a function that works only on a standby.
     pub(super) async fn fence_if_promoted(&self, is_suspect: bool) -> Result<(), Error> {
         let has_signal = self.host.installation().has_standby_signal();
         if has_signal && !is_suspect {
@@ -51,7 +52,7 @@ impl Member {
         }
         self.host.postmaster().kill().await?;
         self.mark_diverged(end.flatten().unwrap_or(UNKNOWN)).await?;
-        // Last, because its absence is what an agent that restarts goes by.
+        // Write this file last: an agent that restarts meanwhile detects the promotion by its absence.
         Ok(self.host.installation().write_standby_signal()?)
     }
 

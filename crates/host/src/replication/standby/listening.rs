@@ -1,7 +1,7 @@
 //! Restarts a standby without a TCP listener while it refuses tenants and another member is the primary.
 //!
 //! libpq tries a URL's next host when the connection is refused, but gives up when `pg_hba.conf` rejects the login. The
-//! HBA rules remain the fence; this only lets clients get past it.
+//! HBA rules still enforce the fence; closing the port only makes clients move on to the next host.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::replication::member::Member;
 use crate::replication::topology::Phase;
 use crate::supervisor::standby::Listener;
 
-/// A member that rejoins normally admits tenants sooner than a restart would end.
+/// How long a rejoining member keeps its listener. It normally admits tenants sooner than a restart would take.
 const REJOIN_TIME: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,7 +25,7 @@ const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recover
 pub(super) struct Listening<'a> {
     member: &'a Member,
     since: Instant,
-    /// A restart has ended an operator's pause, which has yet to be put back.
+    /// A restart has cancelled an operator's pause of replay, and the pause must be restored.
     is_pause_due: bool,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Listening<'a> {
         self.is_pause_due
     }
 
-    /// Returns the listener for the next start. A standby that is going to admit tenants does so from its first moment.
+    /// Returns the listener for the next start. If the standby will admit tenants, writes those rules before it starts.
     pub(super) async fn prepare_start(&self, follows: bool) -> Listener {
         let host = &self.member.host;
         let refuses = self.is_pause_due || self.refuses_tenants(follows);
@@ -53,7 +53,7 @@ impl<'a> Listening<'a> {
         }
     }
 
-    /// Call after each probe. Returns the listener that PostgreSQL had, if it was stopped to get another.
+    /// Stops PostgreSQL if it needs another listener, and then returns the one that it had. Call after each probe.
     pub(super) async fn stop_if_wrong(
         &mut self,
         session: &mut PgConnection,
@@ -75,7 +75,7 @@ impl<'a> Listening<'a> {
         };
         let silent = |_| Error::retry("SILENT", "PostgreSQL does not answer");
         let (is_paused, is_delayed) = timeout(QUERY_TIMEOUT, ask).await.map_err(silent)??;
-        // An agent that has just started has yet to find these two faults again.
+        // Check for paused or delayed replay directly: a newly started agent has not reported these faults yet.
         let wanted = match may_stop {
             true if is_paused && follows => Listener::OffAndReplayHeld,
             true if refuses || (is_delayed && !is_held) => Listener::Off,
@@ -94,8 +94,8 @@ impl<'a> Listening<'a> {
         self.member.is_unhealthy() || (!follows && self.member.host.mode() == Mode::Closed)
     }
 
-    /// Without a primary, this member may be promoted. And commits may wait for one in the quorum, which after a restart
-    /// receives no WAL until it has replayed what it has.
+    /// Whether a restart without a listener is safe. It is not while there is no primary, since this member may be
+    /// promoted. Nor is it for a quorum member: commits would wait while it replays its own WAL after the restart.
     fn may_stop_listening(&self) -> bool {
         let saved = self.member.store.get();
         let topology = &saved.topology;

@@ -32,12 +32,12 @@ use crate::mode::Mode;
 use crate::supervisor::standby::Listener;
 
 const POLL: Duration = Duration::from_millis(100);
-/// While the end of the WAL is awaited.
+/// The poll interval while waiting for replay to reach the end of the WAL.
 const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A probe gets twice as long as the last one took, up to this.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
-/// More than twice `wal_retrieve_retry_interval`.
+/// By then the startup process has looked for WAL again. More than twice `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
 /// A replay that takes longer may be waiting for a tenant's query.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ const LIMITS: &str =
 
 type ProbeRow = (String, Option<i64>, i64, bool, Option<i32>, bool, Option<i32>, Option<i64>, i32);
 
-/// One answer of PostgreSQL.
+/// The result of one status query to the standby.
 struct Probe {
     conninfo: String,
     /// `None` until it has replayed its own WAL and asked for more.
@@ -96,7 +96,7 @@ pub(super) struct Supervisor<'a> {
     replay: ReplayCheck<'a>,
     listening: Listening<'a>,
     slot_sync: SlotSync<'a>,
-    /// Since when it has had no WAL receiver, and since when its replay has stood at this position.
+    /// When it was first seen without a WAL receiver, when its replay position last changed, and that position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
 }
@@ -107,7 +107,7 @@ impl Member {
         self.stand_by(true).await
     }
 
-    /// An old primary waits a moment with its start while the others can change the primary without it.
+    /// Delays a demoted primary's start briefly, as long as the standbys can elect a new primary without it.
     pub(super) async fn yield_to_standbys(&self) {
         let Some(demoted_at) = self.memory.lock().demoted_at else {
             return;
@@ -242,7 +242,7 @@ impl<'a> Supervisor<'a> {
             member.store.update(|saved| saved.data = Data::Intact).await?;
         }
         if probe.is_paused && self.runs_below_limits().await? {
-            // Replay pauses at a limit that the primary has raised, and the next start raises it here.
+            // Replay pauses when the primary raises a limit. The next start uses the higher value.
             tracing::info!("restarting PostgreSQL, because its primary has higher limits");
             host.postmaster().shut_down().await?;
             return Ok(None);
@@ -250,7 +250,7 @@ impl<'a> Supervisor<'a> {
         if let Some(session) = &mut self.session {
             if let Some(former) = self.listening.stop_if_wrong(session, self.follows).await? {
                 if former == Listener::OffAndReplayHeld {
-                    // The pause has ended, and its fault must not decide about the next start.
+                    // The pause has ended. Clear its fault, so that it does not affect the next start.
                     self.replay = ReplayCheck::new(member);
                 }
                 return Ok(None);
@@ -323,7 +323,8 @@ impl<'a> Supervisor<'a> {
             // A former primary's slots would keep its WAL for ever.
             slots::maintain(&mut session, &[]).await?;
             let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
-            // In a group of an earlier release, the agent lowers it after the last stream, and the primary's next restart follows.
+            // The agent itself lowers `max_wal_senders` after the last stream in a group from an earlier release. The
+            // primary follows at its next restart, so this is not an error.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
@@ -337,7 +338,8 @@ impl<'a> Supervisor<'a> {
         Ok(session)
     }
 
-    /// Never too long: it runs from after the answer that first showed this position to before the latest question.
+    /// How long no WAL has arrived. It is never an overestimate: it runs from the response that first showed this
+    /// position to the start of the latest probe.
     fn quiet_time(&self, probe: &Probe, probed_at: Instant) -> Duration {
         let key = (probe.received, self.member.host.postmaster().starts());
         let received = &mut self.member.memory.lock().received;
@@ -346,7 +348,7 @@ impl<'a> Supervisor<'a> {
         probed_at.saturating_duration_since(since)
     }
 
-    /// The end is known once two probes show no WAL receiver, and nothing that can be replayed is left.
+    /// Finds the end of the WAL. It is known once two probes show no WAL receiver and nothing left to replay.
     fn find_end(&mut self, probe: &Probe, probed_at: Instant) {
         if self.follows || probe.has_receiver || !probe.conninfo.is_empty() {
             (self.detached, self.end) = (None, None);
@@ -362,8 +364,8 @@ impl<'a> Supervisor<'a> {
         }
         let is_complete = match probe.received {
             Some(received) if received <= replayed => true,
-            // Either the rest is part of a record, or the startup process has not looked since it arrived. One that is
-            // asleep after its pause has run out has looked again; one that is starved or frozen is not asleep.
+            // Either the rest is an incomplete record, or the startup process has not seen it yet. If that process is
+            // asleep after its retry interval has passed, it has seen it. A starved or frozen process is not asleep.
             Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),
         };

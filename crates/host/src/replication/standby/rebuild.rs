@@ -25,7 +25,7 @@ use crate::replication::topology::slot_name;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
-/// Not a member's name, so that the primary takes these connections for no standby.
+/// The tools' `application_name`. It is not a valid member name, so the primary does not mistake them for a standby.
 const APPLICATION: &str = "reeve rebuild";
 /// `pg_basebackup` ends with this if it has read a damaged page.
 const CHECKSUM_ERROR: &str = "checksum error occurred";
@@ -51,7 +51,7 @@ impl Member {
         self.host.installation().has_data() && matches!(data, Data::Intact | Data::Diverged(_))
     }
 
-    /// `is_requested`: an operator asked for it.
+    /// Replaces the data directory with a new clone. `is_requested`: an operator asked for it.
     pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
         let (work, data_dir) =
             (self.host.installation().work_folder(), self.host.installation().real_data_dir());
@@ -90,9 +90,9 @@ impl Member {
         failpoint::at("clone", false, Failpoint::After).await;
 
         remove_folder(&replaced).await?;
-        // The audit would take the primary's log for this member's.
+        // Remove the primary's log files, which the audit collector would read as this member's.
         remove_folder(&clone.join("log")).await?;
-        // It may have changed during the clone, and only what the agent created is replaced.
+        // Check the data directory again: it may have changed during the clone, and the agent replaces only its own.
         self.host.installation().inspect_data_dir()?;
         let own_settings = self.set_own_files_aside()?;
         {
@@ -160,7 +160,8 @@ impl Member {
         Ok(self.store.update(begin).await?)
     }
 
-    /// Both tools copy the primary's log and settings. Moves this member's log away, and returns its `ALTER SYSTEM` file.
+    /// Both tools copy the primary's log and settings.
+    /// Moves this member's log away, and returns its `ALTER SYSTEM` file.
     fn set_own_files_aside(&self) -> io::Result<Vec<u8>> {
         let data_dir = &self.host.settings().data_dir;
         if data_dir.join("log").exists() && !self.host.installation().logs_aside().exists() {
@@ -254,7 +255,8 @@ impl Drop for Target {
     }
 }
 
-/// A broken connection makes a clone or a rewind begin again, so these outlast a much longer stall than streaming does.
+/// The tools' connection string. Its timeouts are much longer than streaming's,
+/// since a broken connection restarts the copy.
 fn conninfo(upstream: &Upstream) -> String {
     let options = SessionSettings::peer().text().replace('\\', r"\\");
     let address = upstream.conninfo(APPLICATION);

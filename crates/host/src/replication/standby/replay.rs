@@ -1,7 +1,7 @@
 //! Checks that a standby replays its WAL.
 //!
-//! While it follows a primary, what an operator did on purpose is left alone, and the standby is only fenced. Once it has
-//! no upstream, an election or a rejoin is waiting for its replay, and whatever holds that up is undone.
+//! While the standby follows a primary, an operator's deliberate pause or delay is left in place, and the standby is
+//! only fenced. Once it has no upstream, an election or a rejoin is waiting for its replay, so any obstacle is removed.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::replication::member::Member;
 
 const PERIOD: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// One record, such as that of DROP DATABASE, can take a while.
+/// How long replay may stay at one position. A single record, such as that of DROP DATABASE, can take a while.
 const STANDSTILL_MAX: Duration = Duration::from_secs(30);
-/// A reload, a debugger or a short query has ended by then.
+/// How long a brief interruption is tolerated, such as a reload, a debugger or a short query.
 const PASSING: Duration = Duration::from_secs(5);
 
 const CHECK: &str = "replay";
@@ -54,12 +54,12 @@ struct Progress {
     replayed: i64,
     /// When replay last advanced, or had nothing to do.
     advanced: Instant,
-    /// When it last did that, or waited for a query.
+    /// When replay last advanced, had nothing to do, or waited for a query.
     explained: Instant,
 }
 
 impl Progress {
-    /// What holds replay up, once that counts.
+    /// The state that blocks replay, once it has lasted long enough to count.
     fn obstacle(&mut self, replayed: i64, state: ReplayState, now: Instant) -> Option<ReplayState> {
         if std::mem::replace(&mut self.replayed, replayed) != replayed || state == ReplayState::WaitingForWal
         {
@@ -184,7 +184,7 @@ mod tests {
     fn only_a_replay_that_stands_still_without_a_reason_is_a_fault() {
         let start = Instant::now();
         let mut progress = Progress { replayed: 0, advanced: start, explained: start };
-        // The second, the position, the state, whether it is an obstacle, and whether it is a fault.
+        // The time in seconds, the position, the state, whether it is an obstacle, and whether it is a fault.
         for (second, replayed, state, counts, is_fault) in [
             (100, 1, Working, false, false),
             (900, 1, WaitingForWal, false, false),

@@ -19,15 +19,15 @@ use crate::replication::topology::Phase;
 const PERIOD: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the worker's requirements are met or left to the agent, the usable copies, whether a copy is still
-/// temporary, and the worker.
+/// Returns whether the settings allow slot sync (an unset `hot_standby_feedback` does, since the agent sets it), the
+/// names of the usable copies, whether any copy is still temporary, and the worker's pid.
 const STATE: &str = "SELECT current_setting('wal_level') = 'logical' AND EXISTS (SELECT FROM pg_settings \
         WHERE name = 'hot_standby_feedback' AND (setting = 'on' OR source = 'default')), \
     coalesce(array_agg(slot_name::text) FILTER (WHERE NOT temporary AND invalidation_reason IS NULL), '{}'), \
     coalesce(bool_or(temporary), false), \
     (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'slotsync worker') \
     FROM pg_replication_slots WHERE synced AND starts_with(slot_name, $1)";
-/// The worker stops at a slot that has the name of one of the primary's, and is no copy.
+/// Drops stream slots that are not copies. The worker fails if one has the same name as a slot on the primary.
 const DROP_OWN: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
     WHERE starts_with(slot_name, $1) AND NOT synced AND NOT temporary";
 
@@ -38,14 +38,16 @@ pub(super) struct SlotSync<'a> {
 }
 
 impl Member {
-    /// Whether a standby that follows its primary runs the worker. Without its requirements, PostgreSQL would log an
-    /// error for each connection. A candidate may still have slots that a forced failover has made wrong.
+    /// Whether to run the worker while following a primary. Not if its requirements are unmet, since PostgreSQL would
+    /// log an error for each connection. Nor during a promotion: the candidate may have slots that a forced failover
+    /// invalidated.
     pub(in crate::replication) fn syncs_slots(&self) -> bool {
         let is_blocked = self.memory.lock().cannot_sync_slots;
         !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()
     }
 
-    /// Only the worker can drop a copy, so it outlasts the group's last stream.
+    /// Whether there are streams or leftover copies.
+    /// Only the worker can drop a copy, so it runs until the last is gone.
     fn has_slots_to_sync(&self) -> bool {
         (self.host.tuning().has_streams() || !self.stream_slots_on_disk().is_empty())
             && self.host.installation().data_version() >= FAILOVER_SLOTS_SINCE
@@ -81,12 +83,12 @@ impl<'a> SlotSync<'a> {
             sqlx::query_as(STATE).bind(PREFIX).fetch_one(&mut *session).await?;
         self.member.memory.lock().cannot_sync_slots = !can_sync;
         match worker {
-            // One that waits for a frozen primary reloads no setting, and a promotion would wait for it.
+            // End the worker: while it waits for a frozen primary it reloads no setting, and would delay a promotion.
             Some(pid) if !follows => {
                 let end = sqlx::query("SELECT pg_terminate_backend($1)").bind(pid);
                 end.execute(session).await?;
             }
-            // A temporary copy is no activity to the worker, which would then sleep for up to 30 s. It may have exited.
+            // Wake the worker, which otherwise sleeps for up to 30 s while a copy is temporary. It may have exited.
             Some(pid) if has_temporary => {
                 let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, Signal::HUP));
             }

@@ -1,4 +1,4 @@
-//! The primary as a standby sees it: how to connect to it, and what it says about its WAL.
+//! Connects a standby to its primary, and queries the primary's identity, timeline and WAL.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(in crate::replication) struct Upstream {
     folder: PathBuf,
 }
 
-/// What the primary says about itself.
+/// The primary's identity and timeline.
 pub(super) struct Facts {
     pub system_identifier: String,
     pub major_version: i32,
@@ -94,7 +94,7 @@ impl Upstream {
         Ok(Session { upstream: self, connection })
     }
 
-    /// The errors of these calls hold no tenant's data, so they are passed on in full.
+    /// Runs one query. Its errors hold no tenant's data, so they are passed on in full.
     async fn ask<T>(&self, call: impl Future<Output = sqlx::Result<T>>) -> Result<T, Error> {
         let why = match tokio::time::timeout(TIMEOUT, call).await {
             Ok(Ok(answer)) => return Ok(answer),

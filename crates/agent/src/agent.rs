@@ -40,7 +40,7 @@ use crate::steps::backup::{Services, TransferSettings};
 use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 
 const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A task that is blocked in a call to the disk cannot be cancelled.
+/// How long the shutdown waits for cancelled tasks. A task that is blocked on the disk cannot be cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -94,7 +94,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         ended = Box::pin(serve(config, &tasks)) => ended,
         task = tasks.first_dead() => panics::exit_for_dead_task(task),
     };
-    // Only after PostgreSQL has stopped: its shutdown needs the tasks that drain streams, renew the lease and report.
+    // Cancel the tasks only now: PostgreSQL's shutdown needs those that drain streams, renew the lease and report.
     if tokio::time::timeout(CANCEL_TIMEOUT, tasks.shut_down()).await.is_err() {
         warn!("a task is blocked; the agent exits without waiting for it");
     }
@@ -219,7 +219,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         streams,
         integrity,
     );
-    // A job, because the agent goes on if the port is taken.
+    // Spawn it as a job, which may end: the agent keeps running if the port is taken.
     tasks.spawn_job(async move {
         if let Err(error) = http.await {
             warn!(%error, "cannot serve probes and metrics on http.listen");
@@ -248,7 +248,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     }
 }
 
-/// Waits for a signal. After a major upgrade of the server the agent starts again, to choose its client programs anew.
+/// Waits for a signal. After a major upgrade of the server,
+/// restarts the agent so that it picks matching client programs.
 async fn serve_external(external: &External) -> anyhow::Result<()> {
     let is_upgraded = tokio::select! {
         stopped = wait_for_stop() => stopped.map(|()| false)?,
@@ -295,7 +296,7 @@ async fn wait_for_stop() -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
         _ = restart.recv() => {
             info!("the agent exits for a restart; PostgreSQL keeps running");
-            // At once, as in a crash: a primary's lease runs on, and steps resume from the journal.
+            // Exit at once, as in a crash: a primary's lease stays valid, and steps resume from the journal.
             #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
             std::process::exit(0);
         }

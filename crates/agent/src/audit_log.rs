@@ -16,10 +16,11 @@ use tokio::time::Instant;
 use crate::executor::StepExecutor;
 
 const READ_EVERY: Duration = Duration::from_millis(500);
-/// After a start, reading waits this long for the owners of personal logins.
+/// After a start, how long the collector waits for the registry to list the owners of personal logins.
 const OWNERS_WAIT: Duration = Duration::from_secs(3);
 
-/// Starts the tasks, which run as long as the agent does. An external server's log is the provider's.
+/// Starts the tasks, which run as long as the agent does.
+/// Does nothing for an external server, whose log is out of reach.
 pub fn start(member: &str, executor: Arc<StepExecutor>, api: Api, credentials: Credentials) {
     let Some(host) = executor.hosting.own().cloned() else {
         return;

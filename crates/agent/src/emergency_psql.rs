@@ -12,7 +12,7 @@ use reeve_host::installation::emergency_psql::{self as psql, Instance};
 use crate::config::Config;
 use crate::records;
 
-/// The databases of every instance. A restore's databases begin with their tenant's id.
+/// The databases that every instance has. The names of a restore's databases begin with their tenant's id.
 const SERVER_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 /// The command line of `reeve-agent psql`.

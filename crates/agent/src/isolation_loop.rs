@@ -34,7 +34,7 @@ const AFTER_REPAIR: Duration = Duration::from_millis(100);
 /// A repair that takes longer, as when a step holds the tenant's lock, is retried in a later round.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for the orders of interrupted steps to arrive, whose half-done work would otherwise be reported as findings.
+/// The delay after a promotion, so that interrupted steps are ordered again before their half-done work is reported.
 const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 
 /// The tenants on this server, from the registry's signed records and the steps that have run here.
@@ -275,7 +275,7 @@ impl RepairWorker {
         let (plan, now) = (self.scanner.checker.plan(), Instant::now());
         let mut many = 0;
         if now >= self.next_probe {
-            // Rounds do not end exactly on time: the one nearest to the due time probes.
+            // Rounds do not end exactly on time, so probe in the round that is nearest to the due time.
             self.next_probe = now + plan.probe_every.saturating_sub(plan.every / 2);
             many = plan.probes;
         }

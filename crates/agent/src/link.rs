@@ -48,7 +48,7 @@ const STALENESS_MAX: Duration = Duration::from_secs(6);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const QUEUE: usize = 256;
-/// An order can reach a new primary before the answer that makes it one.
+/// How long an order waits for this member's promotion. An order can arrive before the topology that promotes it.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The session with the registry, and the sources of everything that it reports. Cheap to clone.
@@ -80,7 +80,7 @@ pub struct Link {
 /// A report that no node has acknowledged.
 struct PendingReport {
     report: StepReport,
-    /// Whether it was sent in this session. A stream loses nothing, so a second copy would only add to a slow
+    /// Whether it was sent in this session. The stream is reliable, so a second copy would only add to a slow
     /// registry's work.
     is_sent: bool,
 }
@@ -202,7 +202,8 @@ impl Link {
                         if let Some(ended) = self.handle(down) {
                             return ended;
                         }
-                        // A node without a quorum accepts a session too, and it ends with the first heartbeat.
+                        // Reset only after a second heartbeat: a node without a quorum accepts a session,
+                        // but ends it at the first.
                         if has_lasted {
                             backoff.reset();
                         }
@@ -311,7 +312,7 @@ impl Link {
                     warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
-                    // One that is not sent yet is from a later run of the step, in a new epoch.
+                    // Keep a report that is not sent yet: it is from a later run of the step, in a new epoch.
                     if let Entry::Occupied(pending) = self.unacknowledged.lock().entry(key_of(key))
                         && pending.get().is_sent
                     {
@@ -338,7 +339,7 @@ impl Link {
         if matches!(&kind, Ok(kind) if kind.spec().timeout == Timeout::NoProgress) {
             self.executor.progress.add(&step_key);
         }
-        // At the highest level, so that no log filter leaves the id out of a line that it lets through.
+        // Use the error level, so that the operation id is on every line that any log filter lets through.
         let span = error_span!("operation", operation_id = step_key.operation_id);
         let link = self.clone();
         let task = async move {
@@ -368,7 +369,7 @@ impl Link {
                 tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.hosting.wait_until_primary());
             promoted.await.map_err(|_| io::Error::other("this member is not the primary"))?;
         }
-        // Another primary may have carried the operation further since.
+        // Refuse an order from before the last election: another primary may have advanced the operation since.
         if order.epoch < self.replication.borrow().epoch {
             return Err(io::Error::other("the step is from before the last election"));
         }

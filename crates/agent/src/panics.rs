@@ -1,7 +1,7 @@
-//! Ends the process when one of the agent's tasks or threads panics, or when a task returns that must not.
+//! Ends the process when one of the agent's tasks or threads panics, or when a permanent task returns.
 //!
-//! Tokio would drop the task and go on, and an agent without its certificate renewal or its lease would look healthy. The
-//! service manager starts the agent again, and it adopts the PostgreSQL that kept running.
+//! Tokio would drop the task and go on, and an agent without its certificate renewal or its lease would look healthy.
+//! The service manager starts the agent again, and it adopts the PostgreSQL that kept running.
 
 use std::panic::AssertUnwindSafe;
 
@@ -37,8 +37,8 @@ fn exit() -> ! {
     std::process::exit(EXIT_CODE)
 }
 
-/// Returns `None` if `work` panics. For steps: the registry would order one again after each restart, so one tenant's
-/// step could keep the agent down.
+/// Returns `None` if `work` panics. Steps use this: the registry would order a panicking step again after each restart,
+/// so one tenant could keep the agent down.
 pub(crate) async fn contain<T>(work: impl Future<Output = T>) -> Option<T> {
     CONTAINED.scope((), AssertUnwindSafe(work).catch_unwind()).await.ok()
 }

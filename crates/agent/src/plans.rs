@@ -1,4 +1,5 @@
-//! Turns the configuration into the schedules of the checks. `config` cannot, because the checks depend on it.
+//! Turns the configuration into the checks' schedules.
+//! This is outside `config`, because the checks depend on that module.
 
 use std::time::Duration;
 

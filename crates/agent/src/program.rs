@@ -145,7 +145,7 @@ fn start() -> anyhow::Result<()> {
         println!("{count} records in {}", file.display());
         return Ok(());
     }
-    // Only the first call counts, and there is only one.
+    // This fails only on a second call, and there is none.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let ended = match cli.verb {

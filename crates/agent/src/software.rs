@@ -16,7 +16,7 @@ use crate::executor::StepExecutor;
 use crate::hosting::{self, Hosting};
 
 const PERIOD: Duration = Duration::from_secs(30);
-/// After PostgreSQL did not answer.
+/// The pause before the next reading if PostgreSQL did not answer.
 const RETRY: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,7 +34,7 @@ pub(crate) struct SoftwareReport(Arc<Mutex<Reading>>);
 #[derive(Default)]
 struct Reading {
     software: Option<MemberSoftware>,
-    /// `None` while one is being taken.
+    /// When the next reading is due. `None` while one is being taken.
     next: Option<Instant>,
 }
 

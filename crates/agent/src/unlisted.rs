@@ -17,7 +17,7 @@ use tracing::debug;
 
 const REPLACED: &str = "SELECT datname::text FROM pg_database \
     WHERE datname ~ '^t_[0-9a-f]{12}_old_[0-9a-f]{16}$' AND left(datname, 14) = ANY ($1) AND oid IN {our_databases}";
-/// The findings of the other isolation rules wait for this call.
+/// It is short, because the findings of the other isolation rules wait for this call.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fails if the tenant has such a database, which its deletion would drop without a backup.
@@ -38,7 +38,7 @@ pub(crate) async fn refuse_any(server: &Server, api: &Api, tenant: &TenantId) ->
 /// The part of the isolation rule F5 that reports them.
 #[derive(Debug, Default)]
 pub(crate) struct UnlistedCheck {
-    /// The registry's last answer, which stands until it answers again.
+    /// The unlisted databases according to the registry's last answer.
     unlisted: BTreeSet<String>,
 }
 
@@ -58,11 +58,12 @@ impl UnlistedCheck {
             Err(error) => debug!(%error, "the registry's list of replaced databases was not read"),
         }
         if !self.unlisted.is_empty() {
-            // The registry also stops listing a database that a step has dropped or renamed meanwhile.
+            // List them again: a step may have dropped or renamed one meanwhile,
+            // which also removes it from the registry.
             let remaining = replaced(server, tenants).await?;
             self.unlisted.retain(|name| remaining.contains(name));
         }
-        // A finding of the tenant itself would block the restore that repairs it.
+        // Do not attribute the finding to the tenant, since that would block the restore that repairs it.
         let finding = |name| {
             let subject =
                 format!("replaced database {name}: is unlisted, and may hold rows that its tenant lacks");

@@ -1,4 +1,4 @@
-//! The first sessions on an external server. They find the usual mistakes, and name the remedy for each.
+//! Checks the first logins to an external server for common setup mistakes, and names the remedy for each.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use super::address;
 
 const UNSUITABLE: &str = "UNSUITABLE_SERVER";
 const MAJOR_MIN: u32 = 15;
-/// A pooler refuses or drops this startup option, as it does those that the agent's sessions depend on.
+/// A startup option that detects a pooler, which refuses or drops the startup options that the agent depends on.
 const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
 
-/// One statement for each right that the account lacks. `$1` ends a `GRANT`.
+/// Returns the statement that grants each privilege that the account lacks. `$1` is appended to each `GRANT`.
 const GRANTS: &str = "SELECT format(statement, rolname) FROM pg_catalog.pg_roles, LATERAL (VALUES \
         ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
         ('ALTER ROLE %I INHERIT;', rolinherit), \
@@ -44,7 +44,7 @@ impl Login<'_> {
         Ok(major)
     }
 
-    /// Where any password is accepted, each tenant can log in as any other.
+    /// Refuses a server that accepts any password, since each tenant could then log in as any other.
     pub(super) async fn refuse_passwordless(&self) -> Result<(), Error> {
         let wrong = self.options().password(&uuid::Uuid::new_v4().to_string());
         match server::connect(&wrong).await {
@@ -81,7 +81,7 @@ impl Login<'_> {
     async fn refuse_pooler(&self, session: &mut PgConnection) -> Result<(), Error> {
         const BACKEND: &str = "SELECT pg_backend_pid()::text";
         let has_options = text(session, "SHOW lock_timeout").await? == MARKER.1;
-        // In transaction mode, two sessions share a backend, or one session changes its backend.
+        // Detect a pooler in transaction mode: two sessions share a backend, or one session changes its backend.
         let before = text(session, BACKEND).await?;
         let mut other = self.open().await?;
         let is_shared = text(&mut other, BACKEND).await? == before;
@@ -108,14 +108,14 @@ impl Login<'_> {
         Err(Error::permanent("ACCOUNT", message))
     }
 
-    /// PostgreSQL's own text is left out, as in all of the agent's errors.
+    /// Explains a failed login. Like all of the agent's errors, the result leaves out PostgreSQL's own message.
     fn explain(&self, error: sqlx::Error) -> Error {
         let what = format!("cannot log in to {} as {}", address(self.host, self.port), self.user);
         let Some(code) = sqlstate_of(&error) else {
             return Error::retry("CONNECTION", error).of(what);
         };
         let why = match code.as_str() {
-            // A protocol violation: PgBouncer's answer to startup options, and to every other refusal.
+            // PgBouncer reports a protocol violation for startup options, and for every other refusal.
             "08P01" => return self.pooler(),
             "28P01" if self.password.trim() != self.password => {
                 "the password is wrong; it begins or ends with a space, which counts as part of it"
@@ -164,7 +164,7 @@ pub(super) async fn text(session: &mut PgConnection, query: &'static str) -> Res
 }
 
 pub(super) async fn close(session: PgConnection) {
-    // It only keeps a lost connection out of the server's log.
+    // A failure is harmless: closing cleanly only keeps a lost connection out of the server's log.
     let _ = session.close().await;
 }
 

@@ -23,11 +23,11 @@ use crate::config::{Config, ExternalSettings};
 
 /// The capability of an agent that has client programs of the server's version.
 const PG_DUMP: &str = "pg_dump";
-/// The code of errors that a change of the agent's settings corrects.
+/// The error code for problems that are corrected by changing the agent's settings.
 const SETTINGS: &str = "EXTERNAL_SETTINGS";
 
-/// Logs in, refuses a server or an account that Reeve cannot use, and measures the rest. Changes nothing on the
-/// server, and accepts one that is read-only at the moment.
+/// Logs in, refuses a server or an account that Reeve cannot use, and detects the account's capabilities. Changes
+/// nothing on the server, and accepts one that is read-only at the moment.
 pub async fn connect(config: &Config) -> Result<Server, Error> {
     let settings = settings(config)?;
     let (ca, password) = (plain_ca_file(config, settings)?, password(settings).await?);

@@ -22,7 +22,7 @@ type Answer = Result<Zeroizing<String>, String>;
 
 static LAST_READ: Mutex<Option<VaultRead>> = Mutex::const_new(None);
 
-/// Vault's last answer, which is repeated until the pause is over.
+/// Vault's last answer, which is cached until `pause` has passed.
 struct VaultRead {
     secret: VaultSecret,
     answer: Answer,
@@ -35,7 +35,7 @@ struct VaultRead {
 pub async fn password(settings: &ExternalSettings) -> Result<Zeroizing<String>, Error> {
     let (source, answer) = match (&settings.password_file, &settings.password_env) {
         (Some(path), _) => (format!("the file {}", path.display()), from_file(path)),
-        // A password that was given in place of the variable's name must not be shown.
+        // Do not show the variable's name: it may be a password that was entered there by mistake.
         (None, Some(name)) => ("the variable in external.password_env".to_owned(), from_env(name)),
         (None, None) => {
             let secret = &settings.vault;

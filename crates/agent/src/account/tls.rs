@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// PostgreSQL's SSLRequest message.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// Sends no name and no password.
+/// Completes a TLS handshake. It sends no user name and no password.
 pub(super) async fn verify(host: &str, port: u16, ca: &Path) -> Result<(), Error> {
     let why = match tokio::time::timeout(TIMEOUT, handshake(host, port, ca)).await {
         Ok(Ok(())) => return Ok(()),
@@ -46,7 +46,7 @@ async fn handshake(host: &str, port: u16, ca: &Path) -> io::Result<()> {
             return Err(io::Error::other("it does not answer as PostgreSQL does; check the port"));
         }
     }
-    // The certificate is verified by now, whether or not the server waits for the end.
+    // The handshake has verified the certificate, so a failure to shut down does not matter.
     let _ = connector.connect(name, socket).await?.shutdown().await;
     Ok(())
 }

@@ -1,16 +1,17 @@
 //! Decides when streams may send, which changes no failover can undo, and whether a stream can continue.
 //!
 //! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
-//! `replication/streams.rs` in `reeve-host` keeps it true. Before a switchover it closes the server to tenants, waits until each slot's
-//! `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next primary creates them
-//! again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the slots, which a failover
-//! uses. So the stream loop needs no drain of its own and reports none. It only has to
+//! `replication/streams.rs` in `reeve-host` keeps it true. Before a switchover it closes the server to tenants, waits
+//! until each slot's `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next
+//! primary creates them again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the
+//! slots, which a failover uses. So the stream loop needs no drain of its own and reports none. It only has to
 //!
 //! - run inside [`Continuity::while_sending`], which unlike `Host::while_primary` lasts through a drain,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
 //! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
 //!
-//! A provider keeps no such rule, and the agent does not know its standbys. There changes are sent at once; see `timeline`.
+//! An external server's provider does not follow this rule, and the agent does not know its standbys. So changes from
+//! an external server are sent at once; see `timeline`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -29,8 +30,8 @@ use crate::hosting::Hosting;
 const POLL: Duration = Duration::from_millis(100);
 pub(super) const FELL_BEHIND: &str = "the stream fell behind by more WAL than the server keeps";
 
-/// Whether the slot is in the database `$2` and complete, why it is invalid, whether streams' publications exist, and the
-/// end of the WAL. PostgreSQL 17 added `invalidation_reason`.
+/// Returns whether the slot is in the database `$2` and fully created, why it is invalid, whether the streams'
+/// publications exist, and the end of the WAL. PostgreSQL 17 added `invalidation_reason`.
 const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT NULL, false), \
     CASE WHEN wal_status = 'lost' THEN coalesce(to_jsonb(s) ->> 'invalidation_reason', 'wal_removed') END, \
     current_database() <> $2 OR EXISTS (SELECT FROM pg_publication WHERE starts_with(pubname, 'reeve_cdc_')), \
@@ -50,7 +51,7 @@ impl Continuity {
         Continuity { hosting: hosting.into(), status, timelines: Timelines::default() }
     }
 
-    /// Where the agent does not replicate the server itself.
+    /// The timeline tracker. Only an external server has one.
     pub(super) fn timelines(&self) -> Option<&Timelines> {
         self.hosting.own().is_none().then_some(&self.timelines)
     }
@@ -80,7 +81,7 @@ impl Continuity {
         }
     }
 
-    /// Returns once no failover can undo the WAL up to `lsn`, at a moment when no other member can be the primary.
+    /// Returns once no failover can undo the WAL up to `lsn`, and this member is certain to still be the primary.
     pub async fn wait_until_safe(&self, lsn: u64) {
         let lsn = self.hosting.own().map_or(0, |_| lsn);
         let mut safe_lsn = self.hosting.streams().safe_lsn.subscribe();
@@ -94,8 +95,8 @@ impl Continuity {
         }
     }
 
-    /// Names the slots that the isolation check accepts, each with the database in which it also accepts publications and
-    /// event triggers. Add a stream before any of those is created, and remove it after the last is dropped.
+    /// Registers each stream's slot and database, so that the isolation check accepts its slot, publications and event
+    /// triggers. Add a stream before any of those is created, and remove it after the last is dropped.
     pub fn register(&self, databases: BTreeMap<String, String>) {
         self.timelines.retain(|slot| databases.contains_key(slot));
         *self.hosting.streams().registered.lock() = Some(databases);
@@ -128,7 +129,7 @@ fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Opt
             "PostgreSQL invalidated the stream's replication slot, as it can on a standby before a failover"
         }
         None if !is_in_database => "the tenant's database was replaced",
-        // A standby's copy can outlast the slot of a stream that was stopped.
+        // The stream was stopped, and this slot is a standby's copy that outlived the original.
         None if !has_publications => "the stream's publications were removed",
         None if position > end.cast_unsigned() => "the server has lost changes that were sent",
         None => return None,

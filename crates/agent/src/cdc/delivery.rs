@@ -16,20 +16,20 @@ use super::stream::Stream;
 
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_LONGEST: Duration = Duration::from_secs(10);
-/// A sink that fails for this long no longer keeps a snapshot or a replication session open.
+/// If the sink fails for this long, the snapshot or replication session is closed.
 const DISCONNECT_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) struct Delivery<'a> {
     stream: &'a Stream,
     sink: Sink,
     last_stored: EventId,
-    /// The sink has asked for no request before this.
+    /// The earliest time for the next request, after a backoff or the sink's `Retry-After`.
     not_before: Instant,
-    /// What the sink failed to store when the session was given up.
+    /// The payload that the sink had not stored when the session was closed.
     held: Option<Payload>,
-    /// The latest transaction that was found safe before its end was known.
+    /// The latest transaction that was checked to be safe from failover before its commit LSN was known.
     checked: Option<u64>,
-    /// The position at which an error in the data stopped the stream. It is shown until the stream gets further.
+    /// The position at which a permanent error stopped the stream. The error is reported until the stream gets past it.
     stuck_at: u64,
     position: watch::Sender<u64>,
 }
@@ -66,15 +66,15 @@ impl<'a> Delivery<'a> {
         let mut sending = pin!(self.send_all(queue));
         let read = tokio::select! {
             Err(error) = &mut sending => return Err(error.into()),
-            // The queue closes only when this ends, so `sending` has not.
+            // The queue closes only when `read` ends, so `sending` cannot have finished yet.
             read = read => read,
         };
         sending.await?;
         read
     }
 
-    /// After a session has ended with `error`: waits until a dead sink stores what it refused, without any session in
-    /// PostgreSQL. Returns whether it was the sink that had failed.
+    /// Call after a session has ended with `error`. If the sink caused that, retries the held payload until it is
+    /// stored, with no PostgreSQL session open, and returns true.
     pub(super) async fn recover(&mut self, error: &Error) -> bool {
         let Some(payload) = self.held.take() else {
             if error.is_permanent() {
@@ -109,7 +109,8 @@ impl<'a> Delivery<'a> {
             let mut achieved = progress.lock();
             achieved.waiting_since = Some(achieved.waiting_since.map_or(since, |known| known.min(since)));
         }
-        // A standby can have a part of a commit record. All that PostgreSQL has decoded was flushed, though.
+        // The end of an unfinished transaction is unknown, and a standby may have only part of its commit record.
+        // Everything that PostgreSQL has decoded is flushed, so wait for the flush position instead.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
             needed = needed.max(slots::flushed_lsn(stream.server()).await?);
@@ -154,7 +155,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Tries for [`DISCONNECT_AFTER`].
+    /// Sends a payload, and retries for up to [`DISCONNECT_AFTER`].
     async fn store(&mut self, payload: &Payload) -> Result<(), Error> {
         let (stream, progress) = (self.stream, &self.stream.progress);
         let mut backoff = Backoff::between(RETRY_FIRST, RETRY_LONGEST);
@@ -163,7 +164,7 @@ impl<'a> Delivery<'a> {
             if self.not_before > Instant::now() {
                 sleep_until(self.not_before).await;
             }
-            // Only while this member is still the primary.
+            // Send only while this member is still the primary.
             stream.context.continuity.wait_until_safe(0).await;
             if let Some(sink) = progress.lock().new_sink.take() {
                 self.sink = sink;

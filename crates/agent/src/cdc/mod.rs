@@ -37,7 +37,7 @@ use self::continuity::Continuity;
 use crate::hosting::Hosting;
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
-/// In a group without streams.
+/// The sync interval in a group without streams.
 const IDLE_SYNC_EVERY: Duration = Duration::from_secs(60);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 

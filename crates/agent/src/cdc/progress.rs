@@ -1,4 +1,4 @@
-//! What a stream's task has achieved and what it waits for, as the agent reports it.
+//! Tracks a stream's progress and what it is waiting for, for the report to the registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,34 +12,34 @@ use tokio::time::{Instant, sleep};
 
 use super::sink::Sink;
 
-/// A shorter wait is ordinary, and is not reported.
+/// A wait is reported only after this long; shorter ones are normal.
 const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(5);
 const WAIT_DESCRIBED_EVERY: Duration = Duration::from_secs(2);
-/// For how long PostgreSQL may send nothing to a stream that is behind before that is reported.
+/// A lagging stream is reported if PostgreSQL sends it nothing for this long.
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
 
-/// Shared by a stream's task and the runner. It outlives a pause and an edit.
+/// A stream's progress, shared by its task and the runner. It is kept across a pause or an edit.
 #[derive(Clone, Default)]
 pub(super) struct Progress(Arc<Mutex<Achieved>>);
 
 #[derive(Default)]
 pub(super) struct Achieved {
     pub report: StreamReport,
-    /// Since when the sink lacks something, in microseconds since 1970.
+    /// The time of the oldest change that the sink has not stored, in microseconds since 1970.
     pub waiting_since: Option<i64>,
     /// The tables that were asked for and are left out, with the reasons.
     pub not_streamed: Option<String>,
     /// Why the last attempt to send tables again has failed.
     pub resend_error: Option<Error>,
-    /// The last edit whose added and removed tables the sink knows of.
+    /// The last edit whose added and removed tables have been announced to the sink.
     pub announced_edit: u64,
-    /// When the task started, or last handed on a batch or a position.
+    /// When the task started, or last delivered a batch or a position.
     pub delivered: Option<Instant>,
     /// The sink with new secrets, until the task takes it.
     pub new_sink: Option<Sink>,
     /// What the task waits for, by the time at which each wait began.
     waits: BTreeMap<Instant, String>,
-    /// An end of the WAL that the position has not reached, and when it was seen.
+    /// The end of the WAL as seen at some moment, and that moment. It is cleared once the stream reaches that LSN.
     behind: Option<(u64, Instant)>,
 }
 
@@ -97,12 +97,12 @@ impl Progress {
 }
 
 impl Achieved {
-    /// The other tables go on, but the sink lacks one until a person acts.
+    /// Whether a resend has failed permanently. The other tables continue, but this one needs an operator.
     pub(super) fn is_resend_stuck(&self) -> bool {
         self.resend_error.as_ref().is_some_and(Error::is_permanent)
     }
 
-    /// Brings the report's lag up to date, and returns it with everything that is wrong. `end` is that of the WAL.
+    /// Updates the report's lag and errors, and returns the report. `end` is the end of the WAL.
     pub(super) fn measure(&mut self, end: Option<u64>) -> StreamReport {
         let (position, now) = (self.report.position, Instant::now());
         self.behind = self.behind.filter(|(end, _)| position < *end);

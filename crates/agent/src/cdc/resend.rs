@@ -1,5 +1,5 @@
-//! Reads outdated tables again while their stream goes on: a snapshot, and then their changes since, from a temporary
-//! slot. `outdated` merges both into the stream.
+//! Reads outdated tables again while their stream continues. It takes a snapshot, and then reads the later changes from
+//! a temporary slot. `outdated` merges both into the stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use super::snapshot;
 use super::stream::Stream;
 
-/// A migration's next statement often changes the same table.
+/// The delay before a resend starts, because a migration's next statement often changes the same table.
 const DELAY: Duration = Duration::from_millis(300);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LONGEST: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ struct Running<'a> {
     pieces: mpsc::Receiver<Batch>,
 }
 
-/// What [`Resender::next`] has waited for.
+/// The event that [`Resender::next`] returns.
 pub(super) enum News {
     Due,
     Piece(Batch),
@@ -76,7 +76,7 @@ impl<'a> Resender<'a> {
         }
     }
 
-    /// Lets the resend work. Cancelling this loses nothing.
+    /// Drives the resend until its next event. Cancel-safe.
     pub(super) async fn next(&mut self, wants_piece: bool) -> News {
         match (&mut self.running, self.due) {
             (Some(Running { work, pieces }), _) => tokio::select! {
@@ -92,7 +92,7 @@ impl<'a> Resender<'a> {
         }
     }
 
-    /// Lets the resend work while `other` runs, which may wait for a lock that the resend holds.
+    /// Keeps driving the resend while `other` runs, because `other` may wait for a lock that the resend holds.
     pub(super) async fn during<T>(&mut self, other: impl Future<Output = T>) -> T {
         let mut other = pin!(other);
         if let Some(running) = &mut self.running {
@@ -105,12 +105,12 @@ impl<'a> Resender<'a> {
         other.await
     }
 
-    /// An error of the resend does not stop the other tables.
+    /// Handles an event. A failed resend is retried later, and does not stop the other tables.
     pub(super) fn take(&mut self, news: News, changes: &mut Changes<'_>) -> Result<(), Stop> {
         match news {
             News::Due => {}
             News::Piece(piece) => {
-                // A permanent error may come again later in the same table.
+                // Progress clears only a transient error: a permanent one may recur later in the same table.
                 let mut achieved = self.stream.progress.lock();
                 achieved.resend_error.take_if(|error| !error.is_permanent());
                 changes.outdated.add_piece(piece);
@@ -155,7 +155,7 @@ async fn read(
         }
         let needs_bytes = changes.wants_more();
         if changes.has_events() || changes.has_position() {
-            // The queue closes only when this is cancelled.
+            // Sending fails only if this future is being cancelled.
             let _ = pieces.send(changes.take_batch()).await;
         }
         if needs_bytes {

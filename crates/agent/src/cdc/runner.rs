@@ -20,9 +20,9 @@ use super::sink::Sink;
 use super::{Lag, stream};
 use crate::hosting::Hosting;
 
-/// A channel's stream starts for all its tenants at once.
+/// The most concurrent snapshots. A channel's stream starts for all of its tenants at once.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
-/// A restore can bring back a database with the objects of a stream that is gone.
+/// How often leftovers are swept: a restore can bring back a database with the objects of a deleted stream.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 
 /// The streams of one primary. Dropping it stops them.
@@ -30,7 +30,7 @@ pub struct Runner {
     context: Arc<Context>,
     streams: BTreeMap<String, Running>,
     allowed_hosts: Vec<String>,
-    /// When nothing was left over. `None`: something may be.
+    /// When the last sweep succeeded. `None`: a sweep is due.
     swept: Option<Instant>,
     /// Databases by slot, as the isolation check knows them.
     registered: BTreeMap<String, String>,
@@ -41,7 +41,7 @@ pub(super) struct Context {
     pub hosting: Hosting,
     pub continuity: Continuity,
     pub snapshots: Semaphore,
-    /// A report should not wait for the next sync.
+    /// Notified when a report should be sent before the next scheduled sync.
     pub news: Notify,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Rules {
 
 #[derive(Default)]
 struct Running {
-    /// The latest, without its rules.
+    /// The latest order, without its rules.
     order: StreamOrder,
     /// `None`: the registry has yet to send them.
     rules: Option<Arc<Rules>>,
@@ -63,7 +63,7 @@ struct Running {
     task: JoinSet<()>,
     /// Checks the rules of a proposed edit.
     check: JoinSet<()>,
-    /// Polls the tenant's tables while the task does not.
+    /// Polls the tenant's tables while the stream's task is not doing so.
     poll: JoinSet<()>,
 }
 
@@ -94,7 +94,7 @@ impl Runner {
         }
     }
 
-    /// Makes the running streams those of the response.
+    /// Starts, updates and stops streams to match the response.
     pub async fn apply(&mut self, response: SyncStreamsResponse) {
         let wanted = response.streams.iter().filter(|order| order.end_reason.is_empty());
         let wanted: BTreeMap<_, _> =
@@ -102,7 +102,7 @@ impl Runner {
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
-            // Before the first sweep, what an earlier run left is not listed yet.
+            // Register nothing before the first sweep, which adds the slots that an earlier run left.
             let is_listed = self.context.hosting.streams().registered.lock().is_some();
             if is_listed {
                 self.context.continuity.register(self.registered.clone());
@@ -133,7 +133,7 @@ impl Runner {
         }
     }
 
-    /// One for each stream, with its present lag.
+    /// Returns a report for each stream, with its current lag.
     pub async fn reports(&self) -> Vec<StreamReport> {
         if self.streams.is_empty() {
             return Vec::new();
@@ -146,7 +146,7 @@ impl Runner {
         self.streams.values().map(report).collect()
     }
 
-    /// As of the last [`Runner::reports`].
+    /// Each stream's lag as of the last [`Runner::reports`].
     pub(super) fn lags(&self) -> Vec<Lag> {
         use StreamState::Failing;
         use StreamState::Paused;
@@ -175,7 +175,7 @@ impl Runner {
         self.context.news.notified().await;
     }
 
-    /// Restarts a stream's task only if it must: that would interrupt a snapshot.
+    /// Applies a new order. It restarts the stream's task only if it must, because that interrupts a snapshot.
     async fn update(&self, running: &mut Running, mut order: StreamOrder, has_same_hosts: bool) {
         let rules = Rules::take(&mut order, running.rules.as_ref());
         let has_same_rules = (running.rules.as_ref().zip(rules.as_ref()))
@@ -205,7 +205,7 @@ impl Runner {
         }
     }
 
-    /// Hands the task the order's secrets, if they are new. Returns whether it can go on with them.
+    /// Passes new secrets in the order to the running task. Returns whether the task can continue without a restart.
     fn pass_secrets(&self, running: &mut Running, order: &StreamOrder) -> bool {
         let old = &running.order;
         if old.signing_secret == order.signing_secret
@@ -244,7 +244,8 @@ impl Runner {
         }
     }
 
-    /// A published table that has lost its key refuses updates until a poll finds it, also while no stream reads it.
+    /// Polls the tables of streams that are not running.
+    /// A published table that has lost its key refuses updates until a poll notices that.
     fn poll_for_idle_streams(&mut self) {
         if !polling::is_used(self.context.hosting.server()) {
             return;
@@ -291,7 +292,7 @@ impl Runner {
         let mut tenants = objects::installed(server).await?;
         tenants.retain(|tenant| !wanted.values().any(|own| own == tenant.as_str()));
 
-        // They are no findings while they are being removed.
+        // Register the leftovers, so that the isolation check does not report them while they are being removed.
         for slot in &slots {
             self.registered.insert(slot.name.clone(), slot.database.clone());
         }
@@ -316,7 +317,7 @@ impl Runner {
 }
 
 impl Rules {
-    /// Moves the rules out of an order. `known` are those of the stream's last order.
+    /// Moves the rules out of an order. `known` holds the rules of the stream's previous order.
     fn take(order: &mut StreamOrder, known: Option<&Arc<Rules>>) -> Option<Arc<Rules>> {
         if order.rules_omitted {
             return known.filter(|known| known.hash == order.rules_hash).cloned();
@@ -330,7 +331,7 @@ impl Rules {
     }
 }
 
-/// An order without what a running task has reported itself, or can do without a restart.
+/// The order with only the fields whose change needs a restart of the task.
 fn work_of(order: &StreamOrder) -> StreamOrder {
     StreamOrder {
         position: 0,

@@ -40,8 +40,9 @@ const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
 
 /// Small tables first, since those are the ones that applications truncate.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
-/// The snapshot shows `pg_class` as it was, and the functions as it is. A rewritten table would look empty, and
-/// `COPY` would read a column that has taken another's name under that one's masking rule.
+/// Whether a table is unchanged since the snapshot. It compares catalog rows, which the snapshot shows as they were,
+/// with catalog functions, which see the present. A rewritten table would look empty, and a column that has taken
+/// another's name would be read under the wrong masking rule.
 const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenode = pg_relation_filenode(oid), false) \
         AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND attname::text IS DISTINCT FROM \
             (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3]) \
@@ -67,14 +68,15 @@ pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Resul
     Ok(())
 }
 
-/// The same for some tables, by their IDs, with a temporary slot. Returns the slot's connection and position, and the tables.
+/// The same for the tables with these IDs, using a temporary slot.
+/// Returns the slot's connection, its position and the tables.
 pub(super) async fn read_again(
     stream: &Stream,
     slot: &str,
     reasons: &BTreeMap<u32, String>,
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, u64, Vec<Table>), Error> {
-    // The session of a cancelled one may still wait for a transaction.
+    // A cancelled resend's session may still hold the slot while it waits for a transaction.
     slots::release(stream.server(), slot).await?;
     let (connection, mut session, mut reader) = begin(stream, slot, true, batches).await?;
     let (pid, lsn) = (reader.pid, reader.lsn);
@@ -121,7 +123,7 @@ async fn begin<'a>(
 
     let options = server.bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
-    // A policy that applied after all would then raise an error, and not hide rows.
+    // With `row_security` off, a policy that does apply raises an error instead of hiding rows.
     let mut begin = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT {}; SET row_security = off",
         literal(&name)
@@ -135,7 +137,7 @@ async fn begin<'a>(
         stream,
         pid: pid.fetch_one(&mut session).await?,
         lsn,
-        // The first transaction can commit at the slot's own LSN.
+        // Use an LSN just before the slot's, because the first streamed transaction can commit at the slot's own LSN.
         commit: stream.origin.commit(lsn - 1, envelope::now(), None),
         number: 0,
         batch: Batch::default(),
@@ -145,7 +147,7 @@ async fn begin<'a>(
     Ok((exporter, session, reader))
 }
 
-/// Adds to `what` the sessions that a session, or the creation of a slot, waits for.
+/// Appends to `what` the sessions that block the session `pid`, or the creation of `slot`.
 async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> String {
     let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
     let sessions: Vec<String> = query.fetch_all(server).await.unwrap_or_default();
@@ -155,8 +157,8 @@ async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> 
     }
 }
 
-/// Fails as soon as a migration, or anything else, waits for the snapshot's session. The application's writes would
-/// queue after it.
+/// Fails as soon as another session, such as a migration, waits for the snapshot's locks. Otherwise the application's
+/// writes would queue behind that session.
 async fn give_way(server: &Server, pid: i32) -> Result<Infallible, Error> {
     loop {
         sleep(BLOCKING_POLL).await;
@@ -173,7 +175,7 @@ fn begins_again(why: &str) -> Error {
 
 struct Reader<'a> {
     stream: &'a Stream,
-    /// Of the session that reads.
+    /// The pid of the session that reads.
     pid: i32,
     /// Where the slot begins.
     lsn: u64,
@@ -193,7 +195,7 @@ impl Reader<'_> {
         let readable = self.plan(session, &tables).await?;
 
         if order.generation > 1 {
-            // Every attempt sends it, under one ID.
+            // Every attempt sends the gap event with the same ID.
             let gap = stream.origin.commit(0, envelope::now(), None);
             self.batch.announce(&gap, 0, "gap", &json!({"reason": order.gap}));
         }
@@ -207,7 +209,7 @@ impl Reader<'_> {
             self.rows(session, table, writer).await?;
         }
         let rows = self.number - before;
-        // It leaves together with the position.
+        // Do not flush: this event must be in the last batch, together with the position.
         self.number += 1;
         self.batch.announce(&self.commit, self.number, "snapshot_end", &json!({"rows": rows}));
         Ok(())
@@ -327,7 +329,7 @@ impl Reader<'_> {
     }
 
     async fn flush(&mut self) {
-        // The queue closes only when this is cancelled.
+        // Sending fails only if this future is being cancelled.
         let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
     }
 }

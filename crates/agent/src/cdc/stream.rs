@@ -30,11 +30,11 @@ use super::timeline::Start;
 use super::{continuity, snapshot};
 
 const RETRY_FIRST: Duration = Duration::from_millis(250);
-/// Each attempt decodes the slot's WAL again.
+/// The longest pause between attempts. It is long, because each attempt decodes the slot's WAL again.
 const RETRY_LONGEST: Duration = Duration::from_secs(60);
-/// An attempt that lasted this long did not fail for the same reason as the one before.
+/// The backoff is reset after an attempt that lasted this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(300);
-/// While waiting for a restart, or for a database that cannot be opened.
+/// The poll interval while waiting for a restart, or for a database that cannot be opened.
 const POLL: Duration = Duration::from_secs(1);
 /// How often a position without events is confirmed.
 const IDLE_EVERY: Duration = Duration::from_millis(50);
@@ -53,12 +53,12 @@ pub(super) struct Stream {
     pub slot: String,
     pub origin: Origin,
     pub selection: Selection,
-    /// What the sink's rows may follow instead, until the order's edit is applied.
+    /// The earlier selections that the sink's rows may still reflect until the order's edit is applied.
     earlier: Vec<Selection>,
     pub progress: Progress,
 }
 
-/// Returns only when another order is needed.
+/// Runs the stream. Returns only if it cannot continue without a new order.
 pub(super) async fn run(
     context: Arc<Context>,
     order: StreamOrder,
@@ -117,7 +117,7 @@ impl Stream {
         self.context.hosting.server()
     }
 
-    /// The sink has all WAL before `stored`, and may get that up to `at_most`.
+    /// Records that the sink has all WAL before `stored`, and may receive WAL up to `at_most`.
     pub(super) fn note_sent(&self, stored: u64, at_most: u64) {
         let continuity = &self.context.continuity;
         if let Some(timelines) = continuity.timelines() {
@@ -166,7 +166,8 @@ impl Stream {
             warn!(%error, "the stream has stopped; the agent keeps trying");
             self.progress.set(state, Some(&error));
             if has_begun && self.progress.position() == 0 {
-                // It would only hold WAL. If this fails, so does the next attempt, which reports it.
+                // The slot of an unfinished snapshot only retains WAL.
+                // If the drop fails, the next attempt reports that.
                 let _ = self.context.drop_slot(&self.slot).await;
             }
             if delivery.recover(&error).await || began.elapsed() >= RECOVERED_AFTER {
@@ -176,7 +177,7 @@ impl Stream {
         }
     }
 
-    /// Sends the last event of a stream whose tenant is gone. Every attempt sends it under one ID.
+    /// Sends the last event of a stream whose tenant is gone. Every attempt sends it with the same ID.
     async fn end(&self, mut delivery: Delivery<'_>) {
         let (commit, mut batch) = (self.origin.commit(0, envelope::now(), None), Batch::default());
         batch.announce(&commit, 0, "end", &json!({"reason": self.order.end_reason}));
@@ -188,7 +189,7 @@ impl Stream {
     /// `has_begun`: this task has begun a snapshot in this generation.
     async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
         let server = self.server();
-        // An own server is restarted with the settings that streams need.
+        // The agent can restart a server that it runs with the settings that streams need.
         let is_configurable = self.context.hosting.own().is_some();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
@@ -236,7 +237,7 @@ impl Stream {
 
     async fn follow(&self, delivery: &mut Delivery<'_>) -> Result<Infallible, Stop> {
         let (server, position) = (self.server(), self.progress.position());
-        // An earlier session may linger.
+        // An earlier attempt's session may still hold the slot.
         slots::release(server, &self.slot).await?;
         slots::release(server, &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
         let mut session = server.control(self.database()).await?;
@@ -252,7 +253,7 @@ impl Stream {
             types: types.into_iter().map(|(id, name)| (id as u32, name)).collect(),
             is_polled: polling::is_used(server),
         };
-        // The registry's position is committed rarely.
+        // The slot may be ahead of the registry's position, which is saved only rarely.
         let own = slots::list(server).await?.into_iter().find(|slot| slot.name == self.slot);
         let confirmed = own.map_or(0, |slot| slot.confirmed);
         let mut connection = Connection::open(server, self.database()).await?;
@@ -275,14 +276,15 @@ impl Stream {
         let read = async move {
             let Err(stop) = self.decode(&mut connection, &mut changes, &batches, stored).await;
             drop(connection);
-            // What came before the error is sent.
+            // Send the changes that were decoded before the error.
             let _ = batches.send(changes.take_batch()).await;
             Err::<Infallible, Stop>(stop)
         };
         delivery.pump(queue, read).await
     }
 
-    /// Call after reading the catalog, which is then exact at the edit's LSN.
+    /// The edit that is not applied yet, if any.
+    /// Call after reading the catalog, so that the edit's LSN follows that read.
     async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
         let (applied, announced) = {
             let achieved = self.progress.lock();

@@ -1,8 +1,8 @@
 //! Decides whether a stream on an external server can continue, where the provider may have failed over.
 //!
 //! The provider's standby may lack commits that the sink has, and its copy of the slot may be ahead of the sink. The
-//! database records on which timeline each stream last sent. On that one the slot is trusted. On another, only the agent
-//! that was sending knows enough to prove that nothing is lost.
+//! database records the timeline on which each stream last sent, and on that timeline the slot is trusted. On any
+//! other, only the agent that was sending knows enough to prove that nothing is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use reeve_database::cdc::{Stop, polling, slots};
 use reeve_database::{Error, Server};
 use sqlx::PgConnection;
 
-/// From this version a standby invalidates a slot for which it has removed rows of the catalogs.
+/// From this version, a standby invalidates a slot when it removes catalog rows that the slot needs.
 const COPIES_CHECKED_SINCE: u32 = 16;
 const LOST_CHANGES: &str = "the server has lost changes that were sent";
 
@@ -25,20 +25,20 @@ pub(super) struct Timelines(Arc<Mutex<BTreeMap<String, Sent>>>);
 struct Sent {
     system: String,
     timeline: u32,
-    /// The last one in which this agent sent.
+    /// The last epoch in which this agent sent.
     epoch: u64,
     /// The sink has everything before this LSN, and nothing after `at_most`.
     stored: u64,
     at_most: u64,
 }
 
-/// The server as a stream finds it.
+/// The server's state when a stream resumes.
 #[derive(Clone, Copy)]
 struct Found {
-    /// The LSN up to which it has the WAL that was sent from. `None`: it does not descend from that.
+    /// The LSN up to which the server shares the WAL that the stream read. `None`: its history is unrelated.
     common_until: Option<u64>,
     confirmed: u64,
-    /// The slot is a standby's copy that PostgreSQL would not have invalidated.
+    /// The slot is a standby's copy on a version too old to invalidate a damaged one.
     may_be_damaged: bool,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Start<'a> {
 impl Timelines {
     /// Call when the stream's slot was created at `lsn`, before its snapshot is sent.
     pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
-        // The sink would skip a snapshot whose IDs are below those of an interrupted one.
+        // Report a gap: the sink would skip a snapshot whose IDs are below those that it has already received.
         if self.0.lock().get(start.slot).is_some_and(|sent| sent.at_most > lsn) {
             return Err(Stop::Gap(LOST_CHANGES.to_owned()));
         }
@@ -93,7 +93,7 @@ impl Timelines {
                 }
                 (sent.stored.max(position), sent.at_most)
             }
-            // Another agent may have sent anything that the server has.
+            // Another agent may have sent any of the server's WAL.
             None if recorded == Some(name(&system, timeline)) => (position.max(confirmed), end),
             None => {
                 let why = "the provider failed over, and the agent cannot tell what was sent before";
@@ -105,7 +105,7 @@ impl Timelines {
         Ok(stored)
     }
 
-    /// Call before the sink gets anything up to `at_most`, and before the slot confirms `stored`.
+    /// Records progress. Call before sending anything up to `at_most`, and before confirming `stored` to the slot.
     pub(super) fn advance(&self, slot: &str, epoch: u64, stored: u64, at_most: u64) {
         if let Some(sent) = self.0.lock().get_mut(slot) {
             (sent.epoch, sent.stored) = (epoch, sent.stored.max(stored));
@@ -113,7 +113,7 @@ impl Timelines {
         }
     }
 
-    /// Forgets the other slots.
+    /// Forgets the slots for which `is_kept` is false.
     pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
         self.0.lock().retain(|slot, _| is_kept(slot));
     }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_continues_only_if_the_server_has_all_that_was_sent_and_the_slot_all_that_was_not() {
+    fn a_stream_continues_only_if_no_sent_change_is_lost_and_no_unsent_one_skipped() {
         let sent = Sent { system: String::new(), timeline: 1, epoch: 1, stored: 10, at_most: 20 };
         for (common_until, confirmed, may_be_damaged, expected) in [
             (Some(20), 10, false, "None"),

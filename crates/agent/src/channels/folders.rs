@@ -10,7 +10,7 @@ use reeve_schema::{Folder, Options};
 use tokio::sync::watch;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A check reads every file, so large folders are checked less often: in at most a hundredth of the time.
+/// The pause after a check is at least this many times the check's duration, since a check reads every file.
 const IDLE_FACTOR: u32 = 100;
 
 /// For each configured channel, its newest version or why its folder cannot be used.

@@ -30,7 +30,7 @@ pub struct PushedChannels {
 struct Cached {
     revision: u64,
     channel: Option<Arc<Channel>>,
-    /// Kept so that the next push costs only its new files.
+    /// Kept so that only new files are downloaded after the next push.
     chunks: Chunks,
 }
 
@@ -42,7 +42,7 @@ impl PushedChannels {
 
     /// The channel as of the push at `revision`, or of a later one.
     pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
-        // A trial's channel exists only during that trial.
+        // Evict other trials' channels, since each exists only during its trial.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
         self.cache.lock().retain(|other, _| is_kept(other));
         self.newest.lock().retain(|other, _| is_kept(other));
@@ -77,7 +77,7 @@ impl PushedChannels {
         listing.ok_or_else(|| unavailable("the response names no channel"))
     }
 
-    /// Leaves exactly the listing's chunks in `chunks`.
+    /// Downloads the listing's missing chunks into `chunks`, and removes all others.
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
         let earlier = listing.earlier_files.iter().flat_map(|files| [&files.repeatables, &files.seeds]);

@@ -173,13 +173,13 @@ mod tests {
         let all: BTreeSet<TenantId> = (1..=9).map(TenantId::from_random).collect();
         let (leaks, none) = (TenantId::from_random(1), BTreeSet::new());
         let is_probed = |prober: &mut Prober| prober.next(&all, &none, 1).contains(&leaks);
-        assert!(is_probed(&mut prober), "it is its turn");
+        assert!(is_probed(&mut prober), "the round-robin order reaches it");
         prober.note(&leaks, leak(), &mut results);
         assert!(is_probed(&mut prober) && is_probed(&mut prober));
         prober.note(&leaks, inconclusive(), &mut results);
         assert!(is_probed(&mut prober), "the leak stays open");
         prober.note(&leaks, Ok(()), &mut results);
-        assert!(!is_probed(&mut prober), "others have their turn");
+        assert!(!is_probed(&mut prober), "the round-robin order moves on");
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl fmt::Display for AdvertisedEndpoint {
     }
 }
 
-/// Reads and validates the endpoints. That of `postgres.network` comes first.
+/// Reads and validates the endpoints. The one for `postgres.network` comes first.
 pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error> {
     let own = AdvertisedEndpoint {
         network: postgres.network.clone(),

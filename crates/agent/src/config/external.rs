@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::endpoints::check_host;
 use super::{Config, ENV_PREFIX, Mode};
 
-/// PostgreSQL cuts longer names off. Azure's older servers add `@server` to the name, which it never sees.
+/// Above PostgreSQL's own limit, because Azure's older servers take `user@server` and remove the suffix themselves.
 const USER_BYTES_MAX: usize = 127;
 
 /// The keys and tables that only an agent with its own PostgreSQL reads, each with a remedy.
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn a_key_of_the_other_mode_or_a_wrong_value_is_named() {
         for (flag, key) in [
-            // Also at its default value.
+            // A key of the other mode is refused even with its default value.
             ("postgres.port=5432", "postgres.port"),
             ("postgres.memory=8GB", "postgres.memory_mb"),
             ("postgres.default_cidrs=[\"10.0.0.0/8\"]", "postgres.default_cidrs"),

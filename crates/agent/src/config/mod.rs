@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn further_networks_are_tables_of_their_own_and_a_wrong_one_is_named() {
+    fn other_networks_have_their_own_tables_and_errors_name_the_network() {
         let vpn = "[postgres.networks.onprem-vpn]\nhost = \"db-vn-1.vpn.example\"\nport = 15432\n";
         let read = layered(&format!("{FILE}\n{vpn}"), &[]).unwrap();
         let rendered: Vec<String> =
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_that_is_wrong_is_named() {
+    fn errors_name_the_invalid_field() {
         let why = |text: &str| layered(text, &[]).err().unwrap();
         assert!(why(&FILE.replace("vn-1", "VN 1")).to_string().starts_with("name:"));
         assert!(

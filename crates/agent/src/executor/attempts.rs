@@ -14,8 +14,8 @@ pub(crate) struct LatestAttempts {
     noted: Notify,
 }
 
-/// Forward steps come before undo steps; within a direction, by step and attempt as received. A newer epoch resets the
-/// position: a registry restored from a snapshot may have lost the operation's progress.
+/// Orders the attempts of one operation: forward steps before undo steps, and then by step and attempt. A newer epoch
+/// resets the position, because a registry restored from a snapshot may have lost the operation's progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AttemptPosition {
     epoch: u64,
@@ -34,7 +34,7 @@ impl AttemptPosition {
         }
     }
 
-    /// Whether this attempt supersedes the running one: the operation is rolling back, or gave that attempt up as lost.
+    /// Whether this attempt supersedes the running one, because it is a rollback or a later attempt at the same step.
     fn ends(&self, running: &AttemptPosition) -> bool {
         let same_step = (self.back, self.step) == (running.back, running.step);
         (self.back && !running.back) || (same_step && self.attempt > running.attempt)
@@ -42,7 +42,7 @@ impl AttemptPosition {
 }
 
 impl LatestAttempts {
-    /// Records an order. Returns false if the operation is already further. A rollback never goes forwards again.
+    /// Records an order. Returns false if the operation is already past it. A rollback never goes forwards again.
     pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();
@@ -94,11 +94,11 @@ mod tests {
         assert!(latest.note(&first, 1, false) && latest.is(&first, 1));
         let second = key(Direction::Forward, 1, 2);
         assert!(latest.note(&second, 1, false));
-        assert!(!latest.is(&first, 1), "an older try would have acted");
-        assert!(!latest.note(&first, 1, false), "an older try was taken up again");
+        assert!(!latest.is(&first, 1), "an older attempt must not act");
+        assert!(!latest.note(&first, 1, false), "an older attempt must not be resumed");
         let back = key(Direction::Undo, 1, 1);
         assert!(latest.note(&back, 1, false) && !latest.is(&second, 1));
-        assert!(!latest.note(&key(Direction::Forward, 2, 1), 1, false), "forwards after it turned back");
+        assert!(!latest.note(&key(Direction::Forward, 2, 1), 1, false), "no forward step after an undo");
         assert!(latest.note(&key(Direction::Undo, 0, 1), 1, false));
     }
 
@@ -108,7 +108,7 @@ mod tests {
         let running = made(Direction::Forward, 3, 2);
         assert!(made(Direction::Undo, 2, 1).ends(&running));
         assert!(made(Direction::Forward, 3, 3).ends(&running));
-        assert!(!running.ends(&running), "the same order came again");
+        assert!(!running.ends(&running), "a repeated order supersedes nothing");
         assert!(!made(Direction::Forward, 3, 1).ends(&running));
         let back = made(Direction::Undo, 3, 1);
         assert!(!back.ends(&back) && !running.ends(&back));
@@ -129,6 +129,6 @@ mod tests {
         let again = key(Direction::Forward, 2, 1);
         assert!(latest.note(&again, 9, false) && latest.is(&again, 9));
         assert!(!latest.note(&key(Direction::Undo, 2, 1), 1, false));
-        assert!(latest.is(&again, 9), "an order of an older epoch took its place");
+        assert!(latest.is(&again, 9), "an older epoch's order must not replace it");
     }
 }

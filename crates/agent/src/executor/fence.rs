@@ -27,7 +27,7 @@ impl Fence {
     /// Opens the fence of an agent's folder.
     pub fn open(folder: &Path) -> io::Result<Fence> {
         let path = folder.join("fence.json");
-        // Without it, the next order sets the epoch again.
+        // If the file is lost, the next order sets the epoch again.
         let seen = disk::read_state(&path, None)?.unwrap_or_default();
         Ok(Fence { path, seen: Mutex::new(seen) })
     }

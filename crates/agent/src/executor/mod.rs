@@ -59,7 +59,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const PROBE_MAX: Duration = Duration::from_secs(30);
 /// The pause between checks whether PostgreSQL is back.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The pause between attempts on a full disk. Each attempt may use up the space that other users of the disk have left.
+/// The pause between attempts on a full disk. It is long, because each attempt may use up the last free space.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
 /// Executes step orders.
@@ -75,13 +75,13 @@ pub struct StepExecutor {
     pub allowed: AllowedObjects,
     pub progress: ProgressBoard,
     backups: Option<backup::Services>,
-    /// For the steps that do not lock their tenant, by operation.
+    /// A lock for each operation, used by the steps that do not lock their tenant.
     operations: Mutex<HashMap<String, Weak<TenantLock>>>,
     permits: Semaphore,
     latest: LatestAttempts,
     tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
-    /// Tenants that this agent process has had orders for, and whether a step has since verified that nothing of them
-    /// is left.
+    /// The tenants that this agent process has had orders for. The value is true once a step has verified the tenant's
+    /// complete removal.
     ordered: Mutex<BTreeMap<TenantId, bool>>,
     /// Tenants whose isolation a step has verified, and which no round has reported yet.
     proved: Mutex<BTreeSet<TenantId>>,
@@ -186,7 +186,7 @@ impl StepExecutor {
             return Err(io::Error::other("the step has no key"));
         };
         let limit = limit_of(order);
-        // As when PostgreSQL is down: report a failed write before the registry gives the step up as lost.
+        // Stop retrying early enough to report a failed write before the registry times the step out.
         let retry_until = Instant::now() + limit - limit / 6;
         let checked = retry_write(retry_until, || self.fence.check_epoch(&order.group, order.epoch)).await;
         let epoch_check = match checked {
@@ -243,7 +243,7 @@ impl StepExecutor {
         work.await
     }
 
-    /// Runs `work` that cannot mislead an isolation check, while no step runs on the tenant.
+    /// Runs `work` while no step runs on the tenant. The isolation check does not count it as a change to the tenant.
     pub(crate) async fn with_tenant_lock_read_only<T>(
         &self,
         tenant: &TenantId,
@@ -361,7 +361,8 @@ impl StepExecutor {
         wait_until_due(order).await;
 
         let lock = kind.lock(order.input.as_ref());
-        // An erasure also runs on groups that only have access to one of the tenant's stores.
+        // Do not note the tenant for an erasure,
+        // which also runs on groups that merely have access to one of its stores.
         if lock == Lock::Tenant && kind.goal() != Goal::EraseTenant {
             self.ordered.lock().insert(tenant.id.clone(), false);
         }
@@ -390,7 +391,7 @@ impl StepExecutor {
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
-            // Other steps finish within a minute, so the next attempt waits for them.
+            // Cancel only a step that runs files. Others finish within a minute, so the next attempt waits for them.
             () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
@@ -452,7 +453,7 @@ impl StepExecutor {
         progress: &Progress,
     ) -> Result<Outcome, StepFailure> {
         let began = Instant::now();
-        // Report a failure before the registry gives the step up as lost.
+        // Report a failure before the registry times the step out.
         let retry_until = began + limit - limit / 6;
         loop {
             let tried_at = Instant::now();
@@ -598,7 +599,7 @@ async fn wait_until_due(order: &StepOrder) {
     };
     let due = Duration::new(due.seconds.max(0) as u64, due.nanos.max(0) as u32);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    // Clocks may disagree; a pause is never longer than the registry would ever ask for.
+    // Clocks may disagree, so cap the wait at the longest pause that the registry ever asks for.
     tokio::time::sleep(due.saturating_sub(now).min(Duration::from_secs(30))).await;
 }
 
@@ -684,7 +685,7 @@ mod tests {
             assert_eq!(pause(code, "create_database"), Some(DISK_PAUSE), "{code}");
             assert_eq!(pause(code, "migrate"), None, "{code}: the file may fill the disk");
         }
-        assert_eq!(pause("53300", "probe"), None, "the login may stay full");
+        assert_eq!(pause("53300", "probe"), None, "the login may stay at its connection limit");
         assert_eq!(pause("55P03", "create_roles"), None);
         assert_eq!(
             StepFailure::failed("CONNECTION", "no").pause(StepKind::parse("create_roles").unwrap()),
@@ -701,7 +702,7 @@ mod tests {
         let read_only = ReadOnlyGuard::begin(&tenant_lock);
         assert!(!tenant_lock.is_being_modified());
         drop(read_only);
-        assert!(tenant_lock.is_being_modified(), "what comes after it changes the tenant");
+        assert!(tenant_lock.is_being_modified(), "the holder is no longer read-only");
         drop(guard);
         assert!(!tenant_lock.is_being_modified());
     }

@@ -1,4 +1,4 @@
-//! The attempts whose progress heartbeats report.
+//! Tracks the progress of running attempts, for heartbeats to report.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl ProgressBoard {
         attempts.values().map(Progress::report).collect()
     }
 
-    /// An attempt that was not added gets a handle that is not reported.
+    /// The attempt's progress handle. If the attempt was not added, its progress is not reported.
     pub(super) fn of(&self, key: &StepKey) -> Progress {
         self.0.lock().get(&id_of(key)).cloned().unwrap_or_default()
     }

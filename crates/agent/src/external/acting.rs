@@ -1,7 +1,7 @@
-//! Acts while the registry names this agent and it holds the group's lock on the server.
+//! Makes this agent the acting one while the registry names it and it holds the group's lock on the server.
 //!
-//! The lock is kept while the registry is away. Once lost, it is taken again only on an answer from after the loss:
-//! another agent may have been named meanwhile.
+//! The lock is kept while the registry is unreachable. Once lost, it is retaken only after a new answer from the
+//! registry, because another agent may have been named meanwhile.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) async fn run(external: External) {
         }
         *shared.cannot_act.lock() = failure;
         let Ok(lock) = begun else {
-            // It finds a changed password, and stops the attempts meanwhile.
+            // Have the monitor check now. If the password has changed, it notices that and stops these attempts.
             shared.check_now.notify_one();
             sleep(RETRY_PAUSE).await;
             continue;
@@ -77,7 +77,7 @@ async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
     let (server, admission) = (external.server(), external.admission());
     admission.fetch_unless(|_| false).await?;
     server.close_idle_sessions();
-    // Before anything is created: an empty server must not pass for the group's.
+    // Check this before creating anything, so that an empty server is not mistaken for the group's.
     if admission.has_tenants() && !in_time(shared::has_claim(external.observer())).await? {
         return Err(another_server());
     }
@@ -99,7 +99,8 @@ async fn hold(lock: &Lock) -> String {
     }
 }
 
-/// The lock's session can outlive its use: it may still reach a former primary.
+/// Returns the reason once this agent must stop acting. Holding the lock is not enough: its session may still be
+/// connected to a former primary.
 async fn until_unfit(external: &External, starts: u32) -> String {
     loop {
         if external.0.answer.borrow().topology.leader != external.0.name {

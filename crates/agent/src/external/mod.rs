@@ -83,7 +83,7 @@ impl External {
         &self.0.server
     }
 
-    /// For reading, also as a spare agent.
+    /// The server handle for read-only queries. It also works on a spare agent.
     pub fn observer(&self) -> &Server {
         &self.0.observer
     }
@@ -125,7 +125,7 @@ impl External {
         self.0.answer.borrow().topology.has_streams
     }
 
-    /// How many incarnations of the server this process has seen.
+    /// How many starts of the server, including failovers, this process has seen.
     pub fn starts(&self) -> u32 {
         self.0.observation.borrow().starts
     }
@@ -201,7 +201,7 @@ impl External {
         sessions::end_all_of(self.server(), logins).await
     }
 
-    /// Whether a failure with this code was the server's doing. A tenant's own SQL can cause the same codes.
+    /// Whether a failure with this code was caused by an outage. A tenant's own SQL can raise the same codes.
     pub(crate) async fn is_outage(&self, code: &str, since: Instant) -> bool {
         if !OUTAGE_CODES.contains(&code) {
             return false;
@@ -213,18 +213,18 @@ impl External {
         seen.await.is_ok_and(|seen| is_disturbed(&seen))
     }
 
-    /// Returns once the server runs another major version than the one that the agent chose its SQL and programs for.
+    /// Returns once the server's major version differs from the one for which the agent chose its SQL and programs.
     pub(crate) async fn upgraded(&self) {
         let (known, mut observations) = (self.server().connector().major, self.0.observation.subscribe());
         // The sender lives as long as `self`.
         let _ = observations.wait_for(|seen| seen.major != known).await;
     }
 
-    /// Stops acting, and reports that, so that a spare agent need not wait for this one's silence.
+    /// Stops acting and reports that, so that a spare agent can take over without waiting for a timeout.
     pub(crate) async fn stop(&self) {
         self.0.is_stopping.store(true, Ordering::SeqCst);
         self.0.mode.send_replace(Mode::Standby);
-        // Without the report, the registry notices the silence.
+        // If the report is lost, the registry notices that the reports have stopped.
         let _ = sync::call(&self.0.api, sync::report(self), sync::CALL_TIMEOUT_MIN).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Checks twice a second whether the server can be used, and follows what the provider changes.
 //!
-//! An open session says nothing about where the name points now, or whether the password and the CA still work. So the
+//! An open session does not show where the host name points now, or whether the password and the CA still work. So the
 //! session is replaced every few seconds.
 
 use std::sync::Arc;
@@ -22,12 +22,13 @@ const PERIOD: Duration = Duration::from_millis(500);
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const MEASURE_EVERY: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Logins that fail in a row while the open session works. One failure must not cancel a long backup.
+/// Consecutive failed logins that make an outage while the open session works.
+/// One failure must not cancel a long backup.
 const FAILED_LOGINS_MAX: u32 = 3;
-/// Between logins with a password that was refused. A provider may lock the account after several.
+/// The pause between logins with a refused password. A provider may lock the account after several.
 pub(super) const LOGIN_PAUSE_MIN: Duration = Duration::from_secs(5);
 pub(super) const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Between reads of the password's source, which may be Vault.
+/// The pause between reads of the password's source, which may be Vault.
 const READ_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(15);
 pub(super) const WRONG_PASSWORD: &str = "28P01";
@@ -114,7 +115,7 @@ impl Monitor {
         }
         if problem.is_some() {
             self.seen.disturbed_at = Some(Instant::now());
-            // The name may point elsewhere by the next check.
+            // Drop the session, since the host name may point to another server by the next check.
             (self.session, self.measured_at) = (None, None);
         }
         self.seen.problem = problem;
@@ -162,7 +163,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// In the open session, which is closed if it fails.
+    /// Reads the state in the open session, and closes the session if that fails.
     async fn read_state(&mut self) -> Result<State, Error> {
         let mut session = self.session.take().ok_or_else(no_answer)?;
         let state = sqlx::query_as(STATE).fetch_one(&mut session);
@@ -179,7 +180,7 @@ impl Monitor {
             Ok(session) => {
                 self.failed_logins = 0;
                 if let Some(former) = self.session.replace(session) {
-                    // It may lead to a server that no longer answers.
+                    // Use a timeout, because the former session's server may no longer respond.
                     let _ = timeout(PERIOD, former.close()).await;
                 }
                 // Clients get this file, so it is read when a login has just succeeded with it.
@@ -233,7 +234,7 @@ impl Monitor {
         if error.code() != "CONNECTION" {
             return Err(error.of(format!("cannot log in as {}", self.settings.user)));
         }
-        // Only this names the cause, such as a certificate that the CA file does not cover.
+        // Connect directly to learn the cause, such as a certificate that the CA file does not cover.
         let cause = reeve_database::server::stream::open(self.server.connector()).await.err();
         let cause = cause.map_or("it does not answer".to_owned(), |error| error.to_string());
         let ExternalSettings { host, port, .. } = &self.settings;
@@ -262,7 +263,7 @@ impl Refusal {
         }
     }
 
-    /// Gives the server a password that the source has newly got. The same one is tried again only after a pause.
+    /// Rereads the password, and returns whether to log in now: at once with a new password, or else after a pause.
     async fn is_worth_trying(&mut self, server: &Server, settings: &ExternalSettings) -> bool {
         if self.reads.is_due(Instant::now()) {
             self.reads.note(Instant::now());
@@ -295,7 +296,7 @@ pub(super) async fn identity(session: &mut PgConnection) -> Result<(String, u32)
     }
 }
 
-/// Ends work that waits for a server which has gone without closing its connections.
+/// Runs `work` with a timeout, in case the server has vanished without closing its connections.
 pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     const TIMEOUT: Duration = Duration::from_secs(30);
     timeout(TIMEOUT, work).await.unwrap_or_else(|_| Err(no_answer()))

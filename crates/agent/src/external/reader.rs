@@ -17,10 +17,11 @@ use crate::config::ExternalSettings;
 use crate::credentials::Login;
 
 const PERIOD: Duration = Duration::from_millis(500);
-/// The name may lead to another replica with each connection.
+/// How often to reconnect, since the host name may resolve to another replica each time.
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// After a wrong password: the replica may not have the account's new one yet, and failed logins may lock the account.
+/// The pause after a refused password.
+/// The replica may not have the new one yet, and failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// A reader that has not replayed what the writer wrote this long ago gets no clients.
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -145,7 +146,7 @@ pub(super) async fn run(external: External) {
     }
 }
 
-/// Checks the reader, and sweeps it until the next login is due.
+/// Checks the reader, and then ends its blocked sessions until the next login is due.
 async fn serve(
     external: &External,
     server: &Arc<Server>,
@@ -185,7 +186,7 @@ async fn is_current(
         if !has_reached {
             return Ok(since.elapsed() < LAG_MAX);
         }
-        // After a long stall, it must first reach a recent position too.
+        // After a long stall, the reader counts as current only once it has also reached a recent position.
         is_current = since.elapsed() < LAG_MAX;
     }
     let query = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");

@@ -109,7 +109,7 @@ async fn reach_server(config: &Config, settings: &ExternalSettings, waiting: &Wa
             sleep(retries.note(Instant::now())).await;
             continue;
         }
-        // A provider may lock an account after failed logins. Only another password is worth an early attempt.
+        // A provider may lock an account after failed logins, so retry early only if the password has changed.
         let (tried, until) =
             (account::password(settings).await.ok(), Instant::now() + backoff.note(Instant::now()));
         let mut reads = Backoff::between(PAUSE, READ_PAUSE_MAX);
@@ -126,12 +126,12 @@ async fn report_waiting(api: &Api, waiting: &Waiting) -> Infallible {
     loop {
         sleep(PAUSE).await;
         let report = sync::stopped(waiting.0.borrow().clone());
-        // The registry is waited for afterwards.
+        // Ignore a failure: the next phase of the start waits for the registry.
         let _ = sync::call(api, report, CALL_TIMEOUT_MAX).await;
     }
 }
 
-/// The cluster's id names Reeve's objects on the server.
+/// Waits for the registry's first answer. The agent needs the cluster's id, which names Reeve's objects on the server.
 async fn reach_registry(api: &Api, waiting: &Waiting) -> Answer {
     loop {
         let why = match sync::call(api, sync::stopped("the agent is starting".to_owned()), CALL_TIMEOUT_MAX)

@@ -16,9 +16,10 @@ use super::External;
 pub(super) const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_millis(500);
-/// Clients wait for a confirmation.
+/// The report interval while the registry waits for a confirmation, which clients are waiting for in turn.
 const URGENT_PERIOD: Duration = Duration::from_millis(50);
-/// A change of policy during a call has the same reason as a revocation, so one refusal is not proof.
+/// Consecutive refusals after which this agent counts as removed. One is not proof: a change of policy during a call
+/// gives the same error as a revocation.
 const REFUSALS_MAX: u32 = 3;
 
 /// One answer of the registry.
@@ -29,7 +30,7 @@ pub(super) struct Answer {
     pub cluster_id: String,
     pub topology: Topology,
     pub admission_version: u64,
-    /// Not 0: the registry waits for the acting agent to confirm that admission.
+    /// The revision with which the acting agent must confirm the admission version. 0: the registry waits for none.
     pub awaited_revision: u64,
 }
 
@@ -105,7 +106,7 @@ pub(super) async fn run(external: External) {
         let epoch = shared.answer.borrow().topology.epoch;
         let status = Status::without_lease(role, epoch);
         shared.status.send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
-        // A registry that is slow, and not silent, must get the time that it needs.
+        // Adapt the timeout, so that a slow but working registry gets the time that it needs.
         timeout = (began.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
         tokio::time::sleep_until(began + period).await;
     }

@@ -1,4 +1,4 @@
-//! Who may log in: by `pg_hba.conf` on an own server, and by `CONNECT` on an external one.
+//! Controls logins: with `pg_hba.conf` on a server that the agent runs, and with `CONNECT` on an external one.
 
 use reeve_database::Error;
 use reeve_database::identifiers::{Ident, RoleSuffix};
@@ -13,12 +13,12 @@ use super::{BLOCKED, Hosting};
 /// `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password.
 const NO_CONNECT: &str = "42501";
 
-/// A condition on `pg_stat_activity`: the account may terminate this session. Trying any other fails the statement.
+/// A condition on `pg_stat_activity` for sessions that the account may terminate. Terminating any other is an error.
 pub(crate) const MAY_END: &str =
     "(current_setting('is_superuser')::bool OR usesysid IN (SELECT oid FROM pg_roles WHERE NOT rolsuper))";
 
 impl Hosting {
-    /// Whether a step has opened the tenant here, and none has closed it since. It may be blocked all the same.
+    /// Whether a step has opened the tenant here, and none has closed it since. The tenant may still be blocked.
     pub fn has_rules(&self, tenant: &TenantId) -> bool {
         match self {
             Hosting::Own(host) => host.hba().allowlist_of(tenant).is_some(),
@@ -55,7 +55,8 @@ impl Hosting {
         }
     }
 
-    /// Afterwards none of the tenant's logins has a session, or can open one. The dump role still can.
+    /// Closes the tenant for a move. Afterwards none of its logins has a session or can open one;
+    /// the dump role still can.
     pub(crate) async fn close_for_move(&self, tenant: &TenantId) -> Result<(), Error> {
         let (hosting, id) = (self.clone(), tenant.clone());
         self.in_order(async move {
@@ -84,7 +85,7 @@ impl Hosting {
         .await
     }
 
-    /// Runs a change to its end, also if its step is cancelled, before the next one begins. Otherwise a statement that
+    /// Runs changes one at a time, each to completion even if its step is cancelled. Otherwise a statement that
     /// a cancelled step had sent could close the tenant after the undo has reopened it.
     async fn in_order(
         &self,

@@ -53,7 +53,7 @@ impl From<External> for Hosting {
 }
 
 impl Hosting {
-    /// For what needs the machine: its files, processes and log.
+    /// The local instance, for work that needs its files, processes or log. `None` for an external server.
     pub fn own(&self) -> Option<&Host> {
         match self {
             Hosting::Own(host) => Some(host),
@@ -92,7 +92,7 @@ impl Hosting {
         }
     }
 
-    /// Runs `work` until it ends, or the mode changes. `None`: the mode is not `Primary`, or was not throughout.
+    /// Runs `work` while the mode is `Primary`. Returns `None` if it is not, or if it changes before `work` ends.
     pub async fn while_primary<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut mode = self.watch_mode();
         if *mode.borrow_and_update() != Mode::Primary {
@@ -118,7 +118,8 @@ impl Hosting {
         }
     }
 
-    /// One health check. An external server's is the latest of those that run twice a second.
+    /// Runs one health check. For an external server, returns the monitor's latest result,
+    /// which it renews twice a second.
     pub async fn health(&self) -> ServerHealth {
         match self {
             Hosting::Own(host) => host.health().await,
@@ -147,8 +148,8 @@ impl Hosting {
         }
     }
 
-    /// An external server's list is taken from the catalog whenever the agent begins to act. Where the account cannot
-    /// read verifiers, the checksums of those entries are empty.
+    /// The roles that may log in. For an external server, the list is read from the catalog whenever the agent begins
+    /// to act, and its checksums are empty if the account cannot read verifiers.
     pub fn desired_logins(&self) -> &DesiredLogins {
         match self {
             Hosting::Own(host) => host.desired_logins(),

@@ -39,7 +39,7 @@ impl Hosting {
         }
     }
 
-    /// Call before a database comes back, which may have the publications of a stream that is gone.
+    /// Call before a database is brought back into service, since it may have the publications of a deleted stream.
     pub fn expect_streams_in(&self, database: &str) {
         if let Some(registered) = self.streams().registered.lock().as_mut() {
             registered.insert(database.to_owned(), database.to_owned());

@@ -1,4 +1,4 @@
-//! What only an agent that runs PostgreSQL itself can do.
+//! Refuses, on an external server, the steps and features that need an agent that runs PostgreSQL itself.
 
 use reeve_database::Error;
 use reeve_database::server::capabilities::MISSING_CAPABILITY;

@@ -215,7 +215,8 @@ impl Metrics {
     }
 }
 
-/// Leaves out the samples of these metrics. A gauge without labels cannot be unset, and 0 would look like a measurement.
+/// Leaves out the samples of these metrics.
+/// A gauge without labels cannot be unset, and 0 would look like a measurement.
 fn without_samples(page: &str, names: &[&str]) -> String {
     let is_known = |line: &&str| !names.contains(&line.split([' ', '{']).next().unwrap_or_default());
     page.split_inclusive('\n').filter(is_known).collect()
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn every_metric_is_listed_as_it_is() {
+    fn every_metric_matches_its_documentation() {
         let metrics = Metrics::new();
         metrics.tenants.show([(TenantId::from_random(1), tried())].into(), HOUR, facts_of);
         metrics.member.show(&Default::default());

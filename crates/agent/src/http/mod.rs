@@ -86,9 +86,9 @@ pub(crate) async fn serve_while_waiting(listen: SocketAddr, why: watch::Receiver
     let router = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(not_ready))
-        // A connection that stayed open would get these answers after the start too.
+        // Close each connection, or it would keep getting these responses after the agent has started.
         .layer(axum::middleware::map_response(closing));
-    // The listener that follows this one reports a port that is taken.
+    // Ignore a port that is taken: the regular listener reports that later.
     if let Ok(listener) = tokio::net::TcpListener::bind(listen).await {
         let _ = axum::serve(listener, router).await;
     }

@@ -56,7 +56,7 @@ fn check_replica(hosting: &Hosting, status: &Status, limit: Option<u64>) -> Resu
     }
     match limit {
         None => Ok(()),
-        // The primary writes WAL twice a second.
+        // The primary writes WAL twice a second, so a quiet standby is no longer receiving it.
         Some(_) if !status.streaming || status.quiet_ms > LEASE_MS => {
             Err("this standby receives no WAL, so its lag is unknown".to_owned())
         }

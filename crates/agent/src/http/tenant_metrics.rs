@@ -13,7 +13,8 @@ use crate::checks::health::DatabaseHealth;
 use crate::isolation_loop::HostedTenants;
 use crate::records::TenantSummary;
 
-/// Each tenant's series, removed when the tenant is. Those of login probes are also removed when the result expires.
+/// Each tenant's series, which are removed with the tenant.
+/// Login probe series are also removed when the result expires.
 pub(super) struct TenantMetrics {
     up: Family<Labels, Gauge<i64, AtomicI64>>,
     probe_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
@@ -183,8 +184,8 @@ mod tests {
         };
         assert_eq!(behind(0, Some(8)), Some(2));
         assert_eq!(behind(0, Some(6)), Some(0));
-        assert_eq!(behind(0, None), None, "no folder says which is the newest");
-        assert_eq!(behind(7, Some(8)), Some(1), "it is to have no more");
+        assert_eq!(behind(0, None), None, "the newest version is unknown");
+        assert_eq!(behind(7, Some(8)), Some(1), "the target counts, not the newest version");
         assert_eq!(behind(5, None), Some(0));
     }
 }

@@ -12,7 +12,7 @@ use reeve_database::usage::load::Counters;
 use reeve_domain::group::usage::Load;
 use reeve_domain::group::usage::disk::{Disk, Purpose};
 
-/// Tenants with counters: those with the most query time. Tenants with a quota's series: those that are closest to it.
+/// How many tenants get series: for counters those with the most query time, and for quotas those closest to theirs.
 const TENANTS_MAX: usize = 200;
 
 type TenantLabels = [(&'static str, String); 1];
@@ -52,7 +52,7 @@ const COUNTERS: [Series<Counters>; 4] = [
         Some(all.rows_written as f64)
     }),
 ];
-/// Zero has no series, so `max_connections` bounds their number.
+/// Session gauges. A value of zero has no series, so `max_connections` bounds the number of series.
 const SESSIONS: [Series<Load>; 3] = [
     ("tenant_connections", "Connections of the tenant's roles; absent while it has none", |load| {
         Some(f64::from(load.connections))
@@ -99,7 +99,7 @@ impl UsageMetrics {
         metrics
     }
 
-    /// Shows this sample and nothing earlier.
+    /// Replaces all series with this sample's.
     pub(super) fn show(&self, sample: &Sample, with_tenants: bool) {
         for ((_, _, value), family) in DISKS.into_iter().zip(&self.disks) {
             family.clear();

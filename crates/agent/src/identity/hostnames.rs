@@ -21,7 +21,8 @@ pub struct CertificateHostnames {
     endpoints: Arc<[AdvertisedEndpoint]>,
     wanted: Arc<BTreeSet<String>>,
     held: Arc<Mutex<BTreeSet<String>>>,
-    /// The endpoints have the provider's certificate, and this one serves only the agent's transfer listener.
+    /// The server is external: its endpoints use the provider's certificate,
+    /// and `pg.crt` serves only the transfer listener.
     is_external: bool,
 }
 
@@ -62,7 +63,8 @@ impl CertificateHostnames {
         *self.held.lock() == *self.wanted
     }
 
-    /// The endpoints whose host is in the certificate, so that a client can verify them. All of an external server's.
+    /// The endpoints whose host is in the certificate, so that a client can verify them.
+    /// For an external server, all endpoints.
     pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
         let held = self.held.lock();
         let endpoints = self
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_external_agent_asks_for_its_own_name_and_advertises_the_providers() {
+    fn an_external_agent_requests_its_own_hostname_and_advertises_the_providers_endpoint() {
         let mut config = Config::default();
         config.postgres.mode = Mode::External;
         config.postgres.advertise_host = "db.provider.example".into();

@@ -1,4 +1,5 @@
-//! The agent's certificates: obtained with a join token, stored on disk, renewed at half their lifetime or when the CA changes.
+//! The agent's certificates: obtained with a join token, stored on disk,
+//! renewed at half their lifetime or when the CA changes.
 
 pub mod hostnames;
 
@@ -31,7 +32,7 @@ pub struct IdentityFiles {
 
 /// The pause between attempts to renew.
 const RENEW_PAUSE: Duration = Duration::from_secs(30);
-/// The longest sleep before the clock is read again. It can jump, and it keeps running while the machine is suspended.
+/// The longest sleep before the wall clock is read again. That clock can jump, and keeps running during a suspend.
 const CLOCK_POLL: Duration = Duration::from_secs(10);
 /// A certificate's times are rounded to seconds.
 const ROUNDING: Duration = Duration::from_secs(2);
@@ -257,7 +258,7 @@ impl IdentityFiles {
             return;
         }
         let mut has_failed = false;
-        // Near the end of the issuing CA no renewal gives the full lifetime, so each value is tried once.
+        // Renew only once for each wanted lifetime: when the issuing CA is about to expire, no renewal gives all of it.
         let mut renewed_for = None;
         let mut check = CaCheck::default();
         loop {
@@ -322,8 +323,8 @@ impl IdentityFiles {
     }
 }
 
-/// Asks the registry whether the CA has changed. From a check that finds no change, the registry learns that this agent
-/// has caught up.
+/// Asks the registry whether the CA has changed. A check that finds no change also confirms to the registry that this
+/// agent uses the current CA.
 struct CaCheck {
     interval: Duration,
     /// PostgreSQL may still use the files from before the last renewal.

@@ -5,7 +5,8 @@
 //!                      └─► sessions (on every member): ends those of logins that have ended
 //! ```
 //! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
-//! from `TENANT_read` or from the application's group role. So one wrong grant does not open both layers.
+//! from `TENANT_read` or from the application's group role.
+//! So one wrong grant cannot give both admission and privileges.
 
 mod reconcile;
 mod sessions;
@@ -32,7 +33,7 @@ use crate::hosting::Hosting;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// By the name of their role.
+/// Logins by role name.
 type Logins = BTreeMap<String, Wanted>;
 /// `None` until the registry has answered. Until then a login ends only by expiring.
 type Latest = watch::Receiver<Option<Arc<Logins>>>;

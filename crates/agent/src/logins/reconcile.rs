@@ -22,7 +22,8 @@ use crate::executor::StepExecutor;
 use crate::hosting::disable;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// For a reader's privileges while no step has run, for a role that could not be dropped, and while there is no login.
+/// How often to recheck a reader's privileges, to retry a failed role drop,
+/// and to run a round while there are no logins.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
@@ -32,7 +33,7 @@ struct Reconciler {
     executor: Arc<StepExecutor>,
     /// Each tenant's reader, and when it was checked.
     readers: BTreeMap<TenantId, (Readiness, Instant)>,
-    /// When dropping a role last failed. A kept database may hold a large object of it.
+    /// When dropping each role last failed. The role may own a large object in a kept database.
     undroppable: BTreeMap<String, Instant>,
     last_round: Instant,
     has_roles: bool,
@@ -68,7 +69,7 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
     }
 }
 
-/// The next round repeats a report that is lost.
+/// Sends the statuses. If that fails, the next round sends them again.
 async fn report(api: &Api, statuses: HashMap<String, LoginStatus>) {
     let request = SyncLoginsRequest { known_version: 0, statuses };
     let mut logins = api.logins();
@@ -108,7 +109,8 @@ impl Reconciler {
             let is_closed =
                 (hosting.external()).is_some_and(|external| external.admission().is_frozen(&login.tenant));
             match in_time(self.apply(login, role, is_frozen, is_closed)).await {
-                // A warning alone is no news: an older registry does not store it.
+                // Do not report a change of only the warning: an older registry does not store it,
+                // so it would always differ.
                 Ok(Some(status))
                     if (status.ready, &status.disabled_because)
                         != (login.status.ready, &login.status.disabled_because) =>
@@ -133,7 +135,7 @@ impl Reconciler {
         if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
             return Ok(());
         }
-        // A step may have listed the tenant's roles, and be about to name this one.
+        // Take the tenant's lock: a step may have listed the tenant's roles, and be about to use this one.
         let dropping =
             self.executor.with_tenant_lock_read_only(&role.tenant, roles::remove(hosting.server(), role));
         let dropped = in_time(dropping).await;
@@ -143,7 +145,7 @@ impl Reconciler {
         dropped
     }
 
-    /// `None`: the login has to wait.
+    /// Creates or updates one login, and returns its status. `None`: the login has to wait.
     async fn apply(
         &mut self,
         login: &Wanted,
@@ -160,7 +162,7 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
-                    // An account that can create a read-only login has no other warning.
+                    // This replaces no warning: an account that can create a read-only login causes no other.
                     warning = reeve_domain::access::database_login::printable(&found);
                     String::new()
                 }
@@ -184,7 +186,7 @@ impl Reconciler {
         }))
     }
 
-    /// A new login never relies on an earlier check.
+    /// Whether the tenant's reader role is ready. The result is cached, but is always checked again for a new login.
     async fn reader(&mut self, tenant: &TenantId, is_new: bool) -> Result<Readiness, Error> {
         if let Some((readiness, _)) = self.readers.get(tenant).filter(|_| !is_new) {
             return Ok(readiness.clone());
@@ -199,7 +201,8 @@ impl Reconciler {
     }
 }
 
-/// Gives the tenant's reader role what it lacks, unless the tenant `is_busy`. Then checks that it cannot write.
+/// Grants the tenant's reader role its missing privileges, unless the tenant `is_busy`.
+/// Then checks that it cannot write.
 async fn prepare_reader(
     executor: &StepExecutor,
     tenant: &TenantId,

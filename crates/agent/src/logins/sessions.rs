@@ -12,7 +12,7 @@ use super::Latest;
 use crate::hosting::Hosting;
 
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
-/// While there is no login.
+/// The sweep interval while there are no logins.
 const IDLE_SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// Each login's role, whether it may log in now, and each of its sessions.
 const SESSIONS: &str = "SELECT r.rolname::text, r.rolcanlogin AND coalesce(r.rolvaliduntil > now(), false), a.pid \
@@ -45,7 +45,7 @@ pub(super) async fn run(hosting: Hosting, mut latest: Latest) {
 async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
     let rows: Vec<(String, bool, Option<i32>)> =
         sqlx::query_as(hosting.server().fill(SESSIONS)).fetch_all(hosting.server()).await?;
-    // Read after the sessions, so that none is judged by a list that is older than it is.
+    // Read the list after the sessions, so that no session is checked against a list from before it began.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
     let over = rows.iter().filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));

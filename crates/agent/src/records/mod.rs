@@ -71,7 +71,7 @@ struct RecordSummary {
     gone: bool,
     /// Set only for a hosted tenant.
     tenant_summary: Option<TenantSummary>,
-    /// The group that it is about, or that its tenant is placed on.
+    /// The group that the record describes, or on which its tenant is placed.
     group: Option<Name>,
 }
 
@@ -223,7 +223,8 @@ pub struct RecordWriter {
 struct WriterCounters {
     kept: AtomicU64,
     failed: AtomicU64,
-    /// A record was not saved. Later ones are dropped until the next session, so that they do not hide the gap.
+    /// Saving a record failed. Later records are dropped until the next session,
+    /// so that they do not hide the missing one.
     stopped: AtomicBool,
 }
 
@@ -335,7 +336,8 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
     Ok(count)
 }
 
-/// The slug and the id of each hosted tenant. The signatures are not checked, so that it works with expired certificates.
+/// The slug and the id of each hosted tenant.
+/// The signatures are not checked, so that it works with expired certificates.
 pub(crate) fn hosted_slugs(data_dir: &Path) -> io::Result<Vec<(String, TenantId)>> {
     let stored = files(&data_dir.join("records"))?.into_iter();
     let hosted = stored.filter_map(|(_, signed)| match signed_record::read(&signed?).ok()?.said {

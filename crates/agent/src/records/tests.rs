@@ -101,7 +101,7 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
 }
 
 #[test]
-fn the_version_of_a_credential_is_the_newest_that_was_kept() {
+fn the_credential_version_comes_from_the_newest_stored_record() {
     let fixture = Fixture::new();
     let writer = RecordWriter::start(fixture.open().unwrap()).unwrap();
     let summary_of = |writer: &RecordWriter| writer.tenant_summary(&TenantId::from_random(1));
@@ -113,10 +113,10 @@ fn the_version_of_a_credential_is_the_newest_that_was_kept() {
     }
     assert_eq!(version(&writer), Some(2));
     let published = summary_of(&writer).unwrap().credential_published;
-    assert_eq!(published, Stamp(1), "as old as its tenant unless it says more");
+    assert_eq!(published, Stamp(1), "defaults to the tenant's creation time");
     let signed = signed_record::sign(&hosts(2, 9, 5), &fixture.node).unwrap();
     writer.store.keep(&signed).unwrap();
-    assert_eq!(version(&writer), Some(2), "another's is not its own");
+    assert_eq!(version(&writer), Some(2), "another tenant's record has no effect");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
     assert!(store.is_empty());
     assert!(store.keep(&fixture.record(1, 7)).unwrap(), "it is new");
     for older in [7, 6] {
-        assert!(!store.keep(&fixture.record(1, older)).unwrap(), "revision {older} is no news");
+        assert!(!store.keep(&fixture.record(1, older)).unwrap(), "revision {older} is not newer");
     }
     drop(store);
     let store = fixture.open().unwrap();
@@ -139,7 +139,7 @@ fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
 }
 
 #[test]
-fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
+fn a_crash_between_writing_and_renaming_keeps_the_previous_record() {
     let fixture = Fixture::new();
     let (old, new) = (fixture.record(1, 7), fixture.record(1, 8));
     fixture.open().unwrap().keep(&old).unwrap();
@@ -152,7 +152,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
         assert_eq!(fixture.exported(), std::slice::from_ref(&old), "a temporary file is not exported");
         let store = fixture.open().unwrap();
         assert_eq!(revisions(&store), [7], "{cut} bytes were written");
-        assert!(!draft.exists(), "what is unfinished does not stay");
+        assert!(!draft.exists(), "the temporary file is removed");
     }
     // The registry learns that revision 7 is stored, and sends 8 again.
     assert!(fixture.open().unwrap().keep(&new).unwrap());
@@ -174,9 +174,9 @@ fn a_file_is_deleted_whichever_byte_is_damaged() {
     let flips = (0..intact.len()).step_by(7).map(flipped);
     for damaged in flips.chain([0, 3, CRC_BYTES, intact.len() - 1].map(cut)) {
         fs::write(fixture.file(1), &damaged).unwrap();
-        assert_eq!(fixture.exported().len(), 1, "what is damaged is not given out");
+        assert_eq!(fixture.exported().len(), 1, "a damaged record is not exported");
         let store = fixture.open().unwrap();
-        assert_eq!(revisions(&store), [9], "and not counted, so that it comes again");
+        assert_eq!(revisions(&store), [9], "a damaged record is not listed, so it is resent");
         assert!(!fixture.file(1).exists());
     }
     assert!(fixture.open().unwrap().keep(&fixture.record(1, 7)).unwrap());
@@ -200,7 +200,7 @@ fn only_records_that_a_node_signed_for_this_agent_are_saved() {
     }
     assert!(matches!(refused(&for_another), Error::Other(agent) if agent == "vn-2"));
     assert!(store.is_empty());
-    assert!(fixture.exported().is_empty(), "nothing of it is on the disk");
+    assert!(fixture.exported().is_empty(), "no rejected record is on disk");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn two_writers_at_once_leave_the_newest_of_each_tenant() {
     });
     assert_eq!(revisions(&store), [NEWEST, NEWEST]);
     drop(store);
-    assert_eq!(revisions(&fixture.open().unwrap()), [NEWEST, NEWEST], "the disk says the same");
+    assert_eq!(revisions(&fixture.open().unwrap()), [NEWEST, NEWEST], "the files match");
 }
 
 #[test]

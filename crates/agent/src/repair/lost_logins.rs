@@ -20,7 +20,7 @@ use crate::executor::StepExecutor;
 use crate::steps;
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
-/// Each attempt fetches a password, which writes an audit record, so later ones wait longer.
+/// The first pause between attempts. Later ones are longer, because each password fetch writes an audit record.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,13 +73,13 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
         let fetched = executor.credentials.fetch(tenant, CredentialSelector::InForce).await;
         let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
         if closes_other {
-            // A lost rotation had retired it, perhaps because its password had leaked.
+            // Disable the other login, which the lost rotation had retired, perhaps because its password had leaked.
             let former = login.slot.other().ending();
             hosting.desired_logins().revoke(tenant, former)?;
             steps::disable_login(hosting, &Ident::role(tenant, former)).await?;
         }
         if how == BrokenLogin::Lost {
-            // After two lost rotations, a retired password has opened sessions of this very login.
+            // End this login's sessions too: after two lost rotations, they were opened with a retired password.
             steps::disable_login(hosting, &Ident::role(tenant, login.slot.ending())).await?;
         }
         logins::enable(hosting, tenant, &login).await

@@ -54,8 +54,8 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
     AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
-/// On a shared server: terminates foreign sessions in Reeve's database `$1`, and the sessions of tenant `$1` that are in
-/// another database or, with `$4`, lack TLS. `$2`: exempt roles. `$3`: exempt databases.
+/// On a shared server: terminates foreign sessions in Reeve's database `$1`, and the sessions of tenant `$1` that are
+/// in another database or, with `$4`, lack TLS. `$2`: exempt roles. `$3`: exempt databases.
 const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
@@ -105,7 +105,7 @@ pub async fn instance(
     Ok(changed)
 }
 
-/// Of all that belongs to no tenant on a shared server, only the canary database is Reeve's.
+/// Repairs the canary database. On a shared server, it is Reeve's only object that belongs to no tenant.
 async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
     let server = hosting.server();
     let canary = server.canary();
@@ -161,7 +161,7 @@ pub async fn tenant(
     Ok(changed)
 }
 
-/// On a shared server, another cluster's roles may have a tenant's names.
+/// Whether the tenant's roles belong to this cluster. On a shared server, another cluster may use the same names.
 async fn is_ours(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     if !server.is_shared() {
         return Ok(true);

@@ -14,7 +14,7 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
 
-/// Tracks since when the registry has known all leftovers of each deleted tenant, and the failed removals.
+/// Tracks how long the registry has had the findings on each deleted tenant's leftovers, and the failed removals.
 #[derive(Debug)]
 pub struct OrphanReaper {
     pause: Duration,

@@ -40,7 +40,7 @@ pub(super) async fn of_tenant(
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<bool, Error> {
-    // On a shared server the owner is a database's mark: one with another owner is not Reeve's to change.
+    // On a shared server, ownership identifies Reeve's databases, so never change a database's owner there.
     if hosting.server().is_shared() {
         return revoke(hosting, allowed, tenant.as_str()).await;
     }
@@ -103,7 +103,8 @@ pub(super) async fn revoke(
         return Ok(false);
     }
     let name = quoted(database);
-    // Revoke grant options first, with CASCADE. Only its grantor could otherwise revoke a privilege that was passed on.
+    // Revoke grant options first, with CASCADE.
+    // Otherwise a privilege that was passed on could be revoked only by its grantor.
     let mut statements: Vec<Statement> = Vec::new();
     for (role, _) in open.iter().filter(|(_, grantable)| *grantable) {
         let from = grantee(role.as_deref());
@@ -116,7 +117,8 @@ pub(super) async fn revoke(
     }
     let server = hosting.server();
     if server.is_shared() {
-        // A script may not name another cluster's tenant. These statements change only the database, which is Reeve's.
+        // Run them directly: the usual scripts refuse to name another cluster's tenant,
+        // but these statements change only Reeve's own database.
         let script = format!("SET LOCAL lock_timeout = '1500ms'; {}", statements.join("; "));
         sqlx::raw_sql(sqlx::AssertSqlSafe(script)).execute(server).await?;
     } else {

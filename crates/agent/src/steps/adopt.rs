@@ -13,7 +13,7 @@ use reeve_proto::v1::{DatabaseLoaded, step_report};
 
 use super::{Context, database, relocate, roles};
 
-/// The collations of the database and of its indexes whose library has another version here than when they were made.
+/// The collations of the database and its indexes whose library version here differs from the recorded one.
 const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog.pg_database \
     WHERE datname = pg_catalog.current_database() \
       AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid) \
@@ -34,7 +34,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
-    // A database is created empty, before it is migrated or a loaded one is swapped in.
+    // The archive may hold the database while it was still empty, before its migration or the swap of a loaded one.
     let (schema_version, schema_checksum) =
         reeve_database::backup::schema_of(hosting.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {
@@ -75,7 +75,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// The WAL archive still has the data.
+/// Drops the database and the roles. That loses nothing, since the WAL archive still has the data.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     database::drop(context).await?;
     roles::drop(context).await

@@ -28,7 +28,7 @@ use super::migrate::{channel, checksum};
 use super::{Context, migration_role};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
-/// How long the undo waits to drop an invalid index. What it cannot drop, the next migration drops.
+/// How long the undo waits to drop an invalid index. If that times out, the next migration drops the index.
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
@@ -36,7 +36,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     run(context, false).await
 }
 
-/// Ends the file that was running, cleans up after it, and reports where the database is. No version is taken back.
+/// Ends the file that was running, cleans up after it, and reports the database's version. It reverts no version.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
         // The attempt failed for the same reason, and ran nothing.
@@ -88,7 +88,7 @@ struct Migrator<'a> {
     order: &'a ChangeSchema,
     channel: &'a Channel,
     live: LiveRunner<'a>,
-    /// What it has done.
+    /// The proof lines for what this attempt has done.
     lines: Vec<String>,
 }
 
@@ -98,7 +98,8 @@ impl Migrator<'_> {
             Ok(false) => self.report(false).await,
             Ok(true) => self.complete().await,
             Err(error) if error.is_permanent() => Err(self.mark_half_applied(error).await),
-            // Under its own code a lost connection costs no try, and a file that crashes the server would run for ever.
+            // Change the code so that the failure counts as an attempt. A lost connection normally does not, so a file
+            // that crashes the server would be retried for ever.
             Err(error) => Err(Error::retry("STEP_FAILED", error)),
         }
     }
@@ -110,7 +111,7 @@ impl Migrator<'_> {
             match audited_tables::settle(hosting.server(), self.session(), &channel.setup, is_newest).await {
                 Ok(warnings) => warnings,
                 Err(error) if self.order.current_version == self.order.target_version => return Err(error),
-                // The new version must be reported first. The next attempt only marks the tables.
+                // Report the new version before this error. The next attempt then only has to mark the audited tables.
                 Err(_) => return self.report(false).await,
             };
         Ok(match self.report(true).await? {
@@ -127,8 +128,8 @@ impl Migrator<'_> {
         self.report(false).await
     }
 
-    /// Does the next thing, and returns whether the target is reached. An attempt that changes the version does nothing
-    /// more that could fail, so a failure never hides a version from the registry.
+    /// Takes the next action, and returns whether the target is reached. After changing the version it does nothing
+    /// else that could fail, so a failure never hides a new version from the registry.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
@@ -217,7 +218,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Cleans up after an earlier attempt and carries out the operator's decision. Returns what is left of that attempt.
+    /// Cleans up after an earlier attempt and applies the operator's decision.
+    /// Returns that attempt's checkpoint, if any.
     async fn repair(&mut self) -> Result<Option<Checkpoint>, Error> {
         let Some(checkpoint) = self.live.recover().await? else {
             return Ok(None);
@@ -270,7 +272,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// They are written for the newest version. At an earlier one, those that fit are applied.
+    /// Applies repeatable files. They are written for the newest version,
+    /// so at an earlier one only those that fit are applied.
     async fn apply_repeatables(&mut self, pending: &[&Migration]) -> Result<(), Error> {
         self.prepare_extensions(pending).await?;
         let is_newest = self.order.target_version as usize == self.channel.versions.len();

@@ -72,7 +72,7 @@ async fn expected(
     let spec = shadow_spec(context);
     let login = Login { slot: Slot::A, password: random_password() };
     let shadow = of_shadow(context, &spec, Some(&login));
-    // A crash may have left one.
+    // A crash may have left a shadow database.
     drop_shadow(&shadow).await?;
     let built = build(&shadow, expanded.as_ref().unwrap_or(channel), order).await;
     drop_shadow(&shadow).await?;
@@ -91,11 +91,12 @@ async fn expected(
 async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) -> Result<Expected, Error> {
     roles::create(shadow).await?;
     database::create(shadow).await?;
-    // On an external server the migration role has a CONNECT of its own.
+    // An external server needs no such step: there the migration role has its own CONNECT privilege.
     if shadow.hosting.own().is_some() {
         hba::open(shadow).await?;
     }
-    // In a group with standbys, a change of the registry's allowlists removes the shadow's HBA rule.
+    // Make a failure retryable: in a group with standbys,
+    // a change of the registry's allowlists removes the shadow's HBA rule.
     let opened = migrator::open(shadow.hosting.server(), &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
     let result = apply(shadow, &mut session, channel, order).await;
@@ -154,7 +155,7 @@ fn shadow_spec(context: &Context<'_>) -> TenantSpec {
         allowlist: Vec::new(),
         active_slot: Slot::A,
         credential_version: 1,
-        // What it holds is cached for all tenants of the channel.
+        // Use no tenant's settings, because the shadow's objects are cached for all tenants of the channel.
         database_settings: Default::default(),
         ..context.tenant.clone()
     }

@@ -1,8 +1,8 @@
 //! Runs forbidden statements as a tenant's login; each must fail for lack of privilege.
 //!
 //! No statement does harm if the login has the privilege. Most run in a transaction that is rolled back. The others are
-//! harmless, or fail after the privilege check with another SQLSTATE. A shared server gets only those that stay inside the
-//! transaction: a provider may intercept the others, or take them for an attack.
+//! harmless, or fail after the privilege check with another SQLSTATE. A shared server gets only those that stay inside
+//! the transaction: a provider may intercept the others, or take them for an attack.
 
 use reeve_database::identifiers::quoted;
 use reeve_database::{Capability, Error, Server, sqlstate_of};
@@ -11,7 +11,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use super::Context;
 
 const FORBIDDEN: &str = "42501";
-/// A channel can allow this one.
+/// Skipped for a tenant whose channel allows large objects.
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 const USE_PLPGSQL: &str = "DO $$ BEGIN END $$";
 
@@ -89,7 +89,7 @@ const ON_SHARED_SERVER: [&str; 16] = [
     "CREATE TABLE public.reeve_probe ()",
     "CREATE TEMPORARY TABLE reeve_probe ()",
 ];
-/// The functions for the machine's files that the session may call. On a shared server they are not tried.
+/// Lists the file access functions that the session may call. On a shared server this replaces calling them.
 const FILE_FUNCTIONS: &str = "SELECT oid::pg_catalog.regprocedure::text FROM pg_catalog.pg_proc \
     WHERE proname IN ('pg_read_file', 'pg_read_binary_file', 'lo_import', 'lo_export') AND oid < 16384 \
     AND pg_catalog.has_function_privilege(oid, 'EXECUTE')";
@@ -125,7 +125,7 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
 
 fn on_shared_server(server: &Server) -> Vec<String> {
     let mut all = ON_SHARED_SERVER.to_vec();
-    // Otherwise `PUBLIC` keeps both, and neither reaches outside the database.
+    // Without this capability `PUBLIC` keeps both privileges. That is safe: neither reaches outside the database.
     if server.capabilities().has(Capability::BuiltInPrivileges) {
         all.extend([CREATE_LARGE_OBJECT, USE_PLPGSQL]);
     }
@@ -142,8 +142,8 @@ async fn check_file_functions(session: &mut PgConnection) -> Result<(), Error> {
     }
 }
 
-/// The statements that this session is refused for lack of privilege. Tests check that a superuser is refused none,
-/// since a refusal would otherwise prove nothing.
+/// The statements that PostgreSQL refuses to this session for lack of privilege. Tests check that the list is empty
+/// for a superuser, since a refusal would otherwise prove nothing.
 #[cfg(feature = "mutants")]
 pub async fn refused_statements(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
     let mut refused = Vec::new();

@@ -61,7 +61,7 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// Whether the new allowlist allows them, the client network, and the number of sessions.
+/// Whether the new allowlist allows the sessions, their client network, and their number.
 type SessionsByNetwork = (bool, String, i64);
 
 /// `$1`: the tenant's logins. `$2`: the allowed address ranges. `$3`: the `application_name` of the agent's probes.

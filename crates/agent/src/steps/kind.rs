@@ -24,7 +24,7 @@ pub struct StepSpec {
     pub lock: Lock,
     pub timeout: Timeout,
     pub runs_on: RunsOn,
-    /// Whether what it did must be on the standbys before it is reported.
+    /// Whether the step's changes must reach the standbys before its result is reported.
     pub waits_for_quorum: bool,
     pub files: ChannelFiles,
 }
@@ -108,12 +108,13 @@ impl StepKind {
         self.spec
     }
 
-    /// A spare agent runs nothing.
+    /// Which member may run the step. On an external server only the acting agent does, which counts as the primary.
     pub fn runs_on(self, hosting: &Hosting) -> RunsOn {
         hosting.own().map_or(RunsOn::Primary, |_| self.spec.runs_on)
     }
 
-    /// An import may run the channel's files in the tenant's own database, which is not in use yet.
+    /// The step's lock. An import takes the tenant's lock,
+    /// because it may run the channel's files in the tenant's database.
     pub fn lock(self, input: Option<&Input>) -> Lock {
         match input {
             Some(Input::LoadDatabase(load)) if matches!(load.source, Some(Source::Upload(_))) => Lock::Tenant,
@@ -126,7 +127,7 @@ impl StepKind {
         matches!(self.goal, Goal::FollowChanges | Goal::ReceiveChanges)
     }
 
-    /// Whether it runs the tenant's own SQL, which takes as long as it takes.
+    /// Whether the step runs the tenant's own SQL, which can take arbitrarily long.
     pub fn runs_files(self, undo: bool) -> bool {
         !undo && matches!(self.spec.files, ChannelFiles::Run | ChannelFiles::RunAndReadInUndo)
     }
@@ -192,12 +193,12 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
         Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
-        // It closes the server for a moment, which would end a step of the primary.
+        // `AnyMember`, because it closes the server for a moment, which would cancel a step that needs the primary.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
         Goal::PlanMove => (Operation, NoProgress, Primary, false, Unused),
-        // The tenant works meanwhile, for days if the switch is manual, so its isolation checks must go on.
+        // The tenant stays in use meanwhile, for days if the switch is manual, so its isolation checks must go on.
         Goal::PublishChanges
         | Goal::UnpublishChanges
         | Goal::AdmitChanges

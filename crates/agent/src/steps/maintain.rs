@@ -71,8 +71,8 @@ async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
     }))
 }
 
-/// Also ends the session of an earlier attempt. The tenant's lock keeps the isolation check from reporting the
-/// migration role in the moment in which it can log in.
+/// Logs in as the migration role, and ends an earlier attempt's session. Holds the tenant's lock meanwhile, so that the
+/// isolation check does not report the role while it can briefly log in.
 async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     let open = migrator::open_once(context.hosting.server(), &context.tenant.id);
     match context.tenant_lock {
@@ -81,7 +81,8 @@ async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     }
 }
 
-/// Under its own code a lost connection costs no attempt, and a table that crashes the server would be tried for ever.
+/// Changes the error's code so that the failure counts as an attempt. A lost connection normally does not, so a table
+/// that crashes the server would be retried for ever.
 fn count_attempt(error: Error) -> Error {
     match error.is_permanent() {
         true => error,

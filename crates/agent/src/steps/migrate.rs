@@ -16,7 +16,7 @@ use sqlx::PgConnection;
 use super::{Context, database, migration_role};
 use crate::channels::folders;
 
-/// Skipped files that a step's report names.
+/// The most skipped files that a step's report names.
 const SKIPPED_SHOWN_MAX: usize = 20;
 
 /// What one attempt did.
@@ -87,7 +87,8 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     Ok(progress.outcome(proof))
 }
 
-/// Returns none if an earlier attempt was interrupted inside a file that ran without a transaction, or went too far.
+/// Applies the pending versions. Returns `None` if the database must be recreated: an earlier attempt was interrupted
+/// in a file that ran without a transaction, or left a version from which this one cannot continue.
 async fn apply_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -125,7 +126,7 @@ async fn apply_versions(
     Ok(Some(progress))
 }
 
-/// Does what comes before the first version in a new database.
+/// Prepares a new database for its first version.
 pub(super) async fn begin(runner: &mut Runner<'_>, ledger: &Ledger, channel: &Channel) -> Result<(), Error> {
     runner.create_history_table().await?;
     apply_unversioned(runner, ledger, channel.bootstrap.as_slice(), true).await?;

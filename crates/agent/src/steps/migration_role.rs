@@ -8,8 +8,8 @@ use tracing::warn;
 
 use crate::hosting::{Hosting, disable};
 
-/// Ends the session and disables the role, then returns the result of the work done in it. Read-only logins that the
-/// work has let change data are disabled too.
+/// Ends the session and disables the role, then returns the result of the work done in it. Also disables the tenant's
+/// read-only logins if that work has given them a way to change data.
 pub(super) async fn close<T>(
     hosting: &Hosting,
     tenant: &TenantId,

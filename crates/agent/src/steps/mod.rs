@@ -4,7 +4,7 @@
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
 //! drop_roles   ◄─ drop_database   ◄─ close_doors ◄─ a failure at any of them           (back), then prove_absence
 //! ```
-//! Each can be repeated after a crash. [`kind`] says how the executor treats it.
+//! Each can be repeated after a crash. [`kind`] defines how the executor treats it.
 
 mod absence;
 mod adopt;
@@ -87,7 +87,7 @@ impl Context<'_> {
     }
 }
 
-/// The login that a step must be given.
+/// Which login must be fetched for a step, if any.
 pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
     match (goal, undo) {
         (Goal::CloseDoors, true)
@@ -172,7 +172,8 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::Maintain => Box::pin(maintain::undo(context)),
         Goal::PublishChanges => Box::pin(online::publish::undo(context)),
         Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // The undo of `load_database` drops the copy and its login, and that of `create_database` a swapped copy.
+        // Other undos do the work: that of `load_database` drops the copy and its login, and that of `create_database`
+        // drops a copy that was already swapped in.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }

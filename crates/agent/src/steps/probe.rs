@@ -108,7 +108,7 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
 
 pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
     let server = context.hosting.server();
-    // On a shared server the probe logs in, so the database must be complete and must stay: not a shadow, not a new one.
+    // On a shared server the probe really logs in, so skip the shadow database and any that is still being created.
     let found: Option<String> = sqlx::query_scalar(server.fill(
         "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \

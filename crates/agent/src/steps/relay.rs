@@ -20,9 +20,9 @@ use crate::hosting::Hosting;
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
-/// PostgreSQL's own limit.
+/// PostgreSQL's own limit for a startup message.
 const STARTUP_BYTES_MAX: usize = 10_000;
-/// Of the server's first message, which may quote the startup message.
+/// The limit for the server's first message, which may quote the startup message.
 const ANSWER_BYTES_MAX: usize = 1 << 16;
 const AUTHENTICATION: u8 = b'R';
 const NEGOTIATE_VERSION: u8 = b'v';
@@ -31,7 +31,7 @@ pub(super) struct Relay {
     server: Server,
     role: String,
     database: String,
-    /// They come before the client's own, which may change them.
+    /// Startup options. They come before the client's own, which can override them.
     options: String,
     sessions: AtomicU32,
 }
@@ -45,7 +45,7 @@ impl Relay {
             server,
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
             database: tenant.to_string(),
-            // A group's settings may limit the first two for tenants.
+            // Override the timeouts that a group's settings may impose on tenants.
             options: SessionSettings::migration(major)
                 .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
                 .text(),
@@ -91,7 +91,7 @@ impl Relay {
         let mut server = stream::open(self.server.connector()).await?;
         server.write_all(&first).await?;
         server.flush().await?;
-        // The answer to a cancel request is the end of the connection.
+        // PostgreSQL answers a cancel request only by closing the connection.
         loop {
             let (kind, body) = read_message(&mut server).await?;
             client.write_all(&message(kind, &without_channel_binding(kind, body))).await?;
@@ -102,7 +102,7 @@ impl Relay {
         tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 
-    /// The startup message to send in place of the client's. None if that asks for more than the login.
+    /// The startup message to send in place of the client's. `None` if it asks for another role, database or protocol.
     fn startup(&self, protocol: u32, body: &[u8]) -> Option<Vec<u8>> {
         let words: Vec<&str> = str::from_utf8(body).ok()?.strip_suffix("\0\0")?.split('\0').collect();
         let (pairs, []) = words.as_chunks::<2>() else {
@@ -148,7 +148,8 @@ async fn read_message(server: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, 
     Ok((kind, body))
 }
 
-/// Over TLS the server offers channel binding. The client sees no TLS, and libpq then takes the offer for an attack.
+/// Removes the server's offer of channel binding. The client's own connection has no TLS, so libpq would treat the
+/// offer as an attack.
 fn without_channel_binding(kind: u8, mut body: Vec<u8>) -> Vec<u8> {
     const MECHANISM: &[u8] = b"SCRAM-SHA-256-PLUS\0";
     if let Some(at) = memchr::memmem::find(&body, MECHANISM).filter(|_| kind == AUTHENTICATION) {

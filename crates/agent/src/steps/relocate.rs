@@ -1,7 +1,8 @@
 //! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
 //! `retire_database`.
 //!
-//! An own server goes on serving reads. An external server cannot refuse only writes, so there the tenant is closed.
+//! A server that the agent runs keeps serving reads. An external server cannot refuse only writes, so there the tenant
+//! is closed.
 
 use std::time::Duration;
 
@@ -21,22 +22,22 @@ use tokio::time::Instant;
 use super::Context;
 use crate::hosting::{Hosting, MAY_END, disable};
 
-/// For transactions that are open when sessions must reconnect.
+/// How long open transactions get to finish when sessions must reconnect.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// A login may create nothing itself, so it needs a function that runs as its owner.
+/// Whether the tenant has a `SECURITY DEFINER` function, which is a login's only way to create an object.
 const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve') AND prorettype <> 'event_trigger'::regtype)";
-/// Drivers call these without the planner, so only a privilege can stop them.
+/// Functions that change large objects. Drivers call them through the fast path, so only a privilege can stop them.
 const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
     lo_truncate64(integer, bigint), lo_unlink(oid)";
 
-/// The defaults of a frozen login. No table can be created in `pg_global`, which stops `EXPLAIN ANALYZE CREATE TABLE AS`:
-/// it fires no event trigger.
+/// The defaults of a frozen login. No table can be created in `pg_global`, which stops
+/// `EXPLAIN ANALYZE CREATE TABLE AS`: it fires no event trigger.
 const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_tablespace", "pg_global")];
 
-/// Ends those sessions of the logins `$1` that began before `$2` and are idle, or with `$3` all of them. Counts them all.
+/// Counts the sessions of the logins `$1` that began before `$2`, and ends the idle ones, or all of them if `$3`.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
 /// The same for the transactions of all roles of the tenant `$1`, in its database.
@@ -46,7 +47,7 @@ const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN
 /// The schemas on which the account can grant privileges.
 const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
 
-/// Afterwards no write can commit, except those that `confirm_freeze` looks for.
+/// Freezes the database. Afterwards no write can commit, except the kinds that `confirm_freeze` detects.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
@@ -71,23 +72,24 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     // An earlier session may be creating a table.
     end_earlier_sessions(hosting, tenant).await?;
 
-    // The set of tables is final now. A read-only default can be overridden, as `BEGIN READ WRITE` does, and a trigger cannot.
+    // The set of tables is final now, so add triggers.
+    // Unlike a read-only default, `BEGIN READ WRITE` cannot override them.
     hosting.server().execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()]).await?;
     Ok(Outcome::Done(Proof::of("PostgreSQL refuses the tenant's writes, and serves its reads")))
 }
 
 /// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that.
 ///
-/// Sequences are refused from here on, so the target never hands out a value that the source did.
+/// From here on, the source refuses to advance sequences, so the target never repeats one of its values.
 ///
-/// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where a
-/// function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
+/// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where
+/// a function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
         return external.admission().confirm_freeze(tenant).await;
     }
-    // One may have been enabled just as the freeze began.
+    // A read-write login may have been enabled just as the freeze began.
     disable::writers(hosting, tenant).await?;
     let mut session = hosting.server().control(tenant.as_str()).await?;
     let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
@@ -133,7 +135,7 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of("PostgreSQL accepts the tenant's writes again")))
 }
 
-/// A session keeps the defaults that it began with, so the earlier ones are ended.
+/// Sets or resets the read-only defaults. It ends earlier sessions, since each keeps the defaults that it began with.
 async fn set_read_only(hosting: &Hosting, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
     let comment = if is_on { literal(FROZEN) } else { "NULL".to_owned() };
     let mut statements = Vec::new();
@@ -153,7 +155,7 @@ async fn end_earlier_sessions(hosting: &Hosting, tenant: &TenantId) -> Result<()
     end_earlier(hosting, END_EARLIER, &names).await
 }
 
-/// Repeats `query` until it counts nothing.
+/// Repeats `query` until it counts no session.
 async fn end_earlier(hosting: &Hosting, query: &'static str, names: &[String]) -> Result<(), Error> {
     let now: String =
         sqlx::query_scalar("SELECT clock_timestamp()::text").fetch_one(hosting.server()).await?;
@@ -200,7 +202,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             hosting.server().execute_ending_blockers("postgres", &allow(true)).await?;
             disown(hosting.server(), &name, &roles).await?;
         }
-        // The isolation check accepts a database's settings only while the tenant's roles exist.
+        // Reset the settings too: the isolation check accepts them only while the tenant's roles exist.
         let [close] = allow(false);
         let reset = format!("ALTER DATABASE {} RESET ALL", quoted(&name));
         hosting.server().execute_ending_blockers("postgres", &[close, reset]).await?;

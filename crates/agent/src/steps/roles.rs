@@ -17,7 +17,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let login = context.login()?;
     let verifier = verifier(&login.password);
     if !tenant_roles::existing(hosting.server(), &tenant.id).await?.is_empty() {
-        // Left by an earlier credential or an earlier tenant. Nothing depends on them before there is a database.
+        // Drop roles left by an earlier credential or tenant. Nothing depends on them before there is a database.
         drop(context).await?;
     }
     hosting.desired_logins().allow(&tenant.id, login.slot.ending(), &verifier)?;
@@ -27,7 +27,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     )))
 }
 
-/// Only a role that owns nothing can be dropped, so this proves that too.
+/// Drops the roles. Success also proves that they own nothing, since PostgreSQL would otherwise refuse.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     hosting.desired_logins().revoke_all(&tenant.id)?;

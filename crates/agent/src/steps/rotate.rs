@@ -55,7 +55,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
-    // A leaked password is replaced first.
+    // Skip this after a leak, so that nothing delays replacing the password.
     if !context.leaked {
         large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
     }
@@ -205,7 +205,7 @@ async fn check_password(hosting: &Hosting, tenant: &TenantSpec, login: &Login) -
         // The verifier is already right, so resetting it would not help.
         (Some(error), Some(true)) => Err(error),
         (_, Some(has_verifier)) => Ok(has_verifier),
-        // Nor would it if the server's own rules refuse the login.
+        // Resetting would not help either if the server's own rules refuse the login.
         (Some(error), None) if error.code() == NOT_ADMITTED && can_log_in(hosting, &role).await? => {
             Err(error)
         }
@@ -229,7 +229,7 @@ async fn has_saved_verifier(hosting: &Hosting, role: &Ident) -> Result<Option<bo
     Ok(Some(same == 1))
 }
 
-/// Verifies that only the active login can log in or, if the account can see that, has a password.
+/// Verifies that only the active login can log in. If the account can read verifiers, also that only it has a password.
 async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(hosting.server().fill(
@@ -257,8 +257,8 @@ async fn can_log_in(hosting: &Hosting, role: &Ident) -> Result<bool, Error> {
     can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
 
-/// Alters the role, and runs the query `in_the_way` to terminate sessions for as long as it is blocked. New sessions
-/// queue after it for the row's lock. Returns how many sessions were terminated.
+/// Alters the role. While that is blocked, runs the query `in_the_way` to terminate the blocking sessions; new ones
+/// queue behind the `ALTER ROLE` for the row's lock. Returns how many sessions were terminated.
 async fn alter(
     hosting: &Hosting,
     role: &Ident,

@@ -41,7 +41,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
     let target = order.target_version as usize;
     database_settings::catch_up(context.hosting.server(), context.tenant).await?;
-    // An earlier attempt may have got that far.
+    // An earlier attempt may already have recorded the version.
     let version = record(context, &channel, 0).await?;
     if target > 0 && version >= target {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
@@ -63,7 +63,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let connection = accepted.map_err(|error| Error::permanent(NO_RUNNER, error))?;
     connection.get_ref().0.set_nodelay(true)?;
     match migrate(context, order, &channel, Tunnel::new(connection)).await {
-        // Under its own code the error would cost no attempt, and the command could run again and again.
+        // Change the code so that the failure counts as an attempt. Otherwise the command could be rerun for ever.
         Err(error) if !error.is_permanent() => Err(Error::retry("STEP_FAILED", error)),
         result => result.map(Outcome::Done),
     }

@@ -12,7 +12,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 use super::{Context, probe};
 use crate::hosting::BLOCKED;
 
-/// Verifies the tenant's isolation as far as its login gets.
+/// Verifies the tenant's isolation by logging in as the tenant.
 pub(super) async fn run(context: &Context<'_>) -> StepResult {
     let mut proof = Proof::default();
     proof.lines.push(check_login(context).await?);

@@ -18,11 +18,12 @@ use tokio::time::Instant;
 
 /// The pause between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A member that is further behind is dead, remote or still being cloned. It gets the change with the WAL.
+/// How long to wait for a member. One that takes longer is dead, remote or being cloned, and replays the change later.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Each streaming standby: its name, its name and address, whether it has replayed up to `$1`, and whether its role is
-/// `$2`. Skips base backups, logical subscribers, and WAL receivers that report no replay position within ten seconds.
+/// For each streaming standby: its name, a label with its address, whether it has replayed up to `$1`, and whether its
+/// role is `$2`. Skips base backups, logical subscribers, and WAL receivers that report no replay position within ten
+/// seconds.
 const STREAMING: &str = "SELECT r.application_name, \
     r.application_name || coalesce(' at ' || host(r.client_addr), ''), coalesce(r.replay_lsn >= $1::pg_lsn, false), \
     coalesce(r.usename = $2, false) \
@@ -46,8 +47,8 @@ struct Standby {
 }
 
 /// Waits until every streaming standby has replayed all commits so far, and returns lines for the step's proof. Without
-/// a `timeout` it checks only once. Intentionally delayed and disconnected standbys are named but not waited for, as is
-/// a member after a few seconds.
+/// a `timeout` it checks only once. Intentionally delayed and disconnected standbys are named but not waited for. A
+/// member of the group is waited for only for a few seconds.
 ///
 /// `former`: a disabled login that may still have sessions on a standby.
 pub(super) async fn wait_for_replay(
@@ -122,7 +123,7 @@ async fn describe_standbys(
     Ok(lines)
 }
 
-/// A primary cannot terminate sessions on a standby.
+/// Warns of sessions that may remain on a standby, which a primary cannot terminate.
 fn open_sessions_warning(former: &Ident) -> String {
     let login = former.as_str();
     format!("standbys: open sessions of {login} are not terminated on unmanaged standbys")

@@ -37,7 +37,7 @@ pub(crate) async fn named_store(
     Ok((response.store.unwrap_or_default(), response.copy))
 }
 
-/// For reading a backup that was committed. What its store cannot give is read from the store's copy.
+/// Opens a committed backup for reading. Whatever its store cannot return is read from the store's copy.
 pub(crate) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository, Error> {
     let (first, copy) = stores_of(api, backup).await?;
     let unlocked = |access: v1::StoreAccess| {
@@ -59,7 +59,8 @@ pub(crate) fn fallback_note(repository: &Repository) -> String {
     repository.fallback_cause().map(note).unwrap_or_default()
 }
 
-/// For writing a backup. One that a restore makes from the WAL archive may go to the copy; then the flag is set.
+/// Opens a repository for writing a backup.
+/// A point-in-time backup may fall back to the store's copy; the flag is then true.
 pub(crate) async fn writable(
     api: &Api,
     backup: &BackupRef,
@@ -88,7 +89,7 @@ async fn in_time(
     opened.map_err(|_| StoreError::new(Reason::Stalled, "the store does not answer"))?
 }
 
-/// The tenant's first backup in a store creates its key.
+/// Unlocks the tenant's key in a store, or creates it for the tenant's first backup there.
 async fn unlock_or_create(
     api: &Api,
     access: &v1::StoreAccess,

@@ -17,7 +17,7 @@ use rustix::fs::Access;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// Well below the time for which the registry waits, so that a store that hangs is refused.
+/// Well below the registry's own timeout, so that a store that hangs is reported as failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -89,7 +89,7 @@ impl Check {
         }
     }
 
-    /// New keys, or a new endpoint, must reach what is there already.
+    /// Checks that the store's existing backups are accessible, as they must be after a change of its keys or endpoint.
     async fn test_backups(&self, store: &Store) -> Result<(), String> {
         if let Some(folder) = store.folder().map(|folder| folder.join("tenants")).filter(|f| f.exists()) {
             let writable = rustix::fs::access(&folder, Access::WRITE_OK | Access::EXEC_OK);
@@ -103,7 +103,7 @@ impl Check {
         read_key(store, first).await.map(drop).map_err(why)
     }
 
-    /// An original that cannot be read is no reason to refuse its copy.
+    /// Whether this check's marker also appears in the original store. False if the original cannot be read.
     async fn shows_in(&self, original: &StoreAccess) -> bool {
         let reading = async { store::open(original)?.read(&self.marker()).await };
         matches!(timeout(ORIGINAL_TIMEOUT, reading).await, Ok(Ok(Some(_))))

@@ -18,11 +18,11 @@ use tracing::warn;
 use super::access;
 use crate::hosting::Hosting;
 
-/// A round begins no new backup after this, so that its progress is reported.
+/// A round starts no further backup after this long, so that its progress is reported.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// Between two requests for orders. To answer one, the registry reads the group's whole catalog.
+/// The interval between requests for orders. To answer one, the registry reads the group's entire catalog.
 const ASK_EVERY: Duration = Duration::from_secs(3);
-/// Between rounds while there is nothing new.
+/// The interval between rounds while there is nothing new.
 const IDLE_EVERY: Duration = Duration::from_secs(300);
 const RETRY_MIN: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ pub(super) struct Copier {
 struct Rounds {
     running: JoinSet<Round>,
     retry: Backoff,
-    /// What the last round was started for, and when. `None` if it left work.
+    /// The state that triggered the last round, and when that began. `None` if the round left work undone.
     settled: Option<(String, Instant)>,
 }
 
@@ -55,7 +55,7 @@ impl Copier {
         Copier { hosting, api, pitr, backups: Rounds::new(), archives: Rounds::new(), asked: None }
     }
 
-    /// Of the rounds that have ended.
+    /// The reports of the rounds that have ended.
     pub(super) fn reports(&mut self) -> Vec<StoreCopyReport> {
         [self.backups.collect(), self.archives.collect()].concat()
     }
@@ -71,7 +71,7 @@ impl Copier {
         if orders.is_empty() {
             return;
         }
-        // A change of these is a reason for a round.
+        // A new round starts whenever this list changes.
         let stores: Vec<_> = orders.iter().map(|order| (name_of(order), order.started)).collect();
         if orders.iter().any(|order| !order.backups.is_empty()) {
             self.backups.settled = None;

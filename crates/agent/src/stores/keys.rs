@@ -16,7 +16,7 @@ use tonic::Code;
 use tracing::{debug, info, warn};
 
 const SYNC_EVERY: Duration = Duration::from_secs(2);
-/// After a failure, and with a registry that has no key ring.
+/// The pause after a failure, or when the registry has no key ring.
 const PAUSE: Duration = Duration::from_secs(10);
 const BATCH: usize = 16;
 const FAILPOINT: &str = "sync_store_keys";
@@ -37,7 +37,7 @@ pub(super) async fn run(api: Api) {
                         );
                         pause = PAUSE;
                     }
-                    // If this is lost, the order comes again and finds nothing left to do.
+                    // If this report is lost, the order comes again and finds nothing left to do.
                     let _ = api.keys().sync_store_keys(report).await;
                 }
             }

@@ -9,7 +9,7 @@ use reeve_proto::v1::{ActivityQuestion, MemberActivity};
 
 use crate::hosting::Hosting;
 
-/// The registry waits no longer.
+/// The registry stops waiting for an answer after this long.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> MemberActivity {

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use super::LatestOrders;
 use crate::executor::StepExecutor;
 
-/// A migration may have added tables to a blocked database, or dropped or disabled a trigger.
+/// How often a block is applied again: a migration may have added tables, or dropped or disabled a trigger.
 const BLOCK_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const DROP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ pub(super) async fn run(
 ) {
     let hosting = executor.hosting.clone();
     let mut blocked: BTreeMap<TenantId, Instant> = BTreeMap::new();
-    // When to look for the triggers of a block that has ended. `None`: the database has none.
+    // When to check each database for triggers left from a lifted block. `None`: it has none.
     let mut leftovers: BTreeMap<TenantId, Option<Instant>> = BTreeMap::new();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
@@ -67,7 +67,7 @@ pub(super) async fn run(
             }
         }
 
-        // One database in each round, so that this delays no limit.
+        // Clean up one database in each round, so that this does not delay applying limits.
         let is_due = |id: &TenantId, at: Option<Instant>| {
             let is_allowed = sample.report.databases.get(id).is_some_and(|load| !load.growth_blocked);
             is_allowed

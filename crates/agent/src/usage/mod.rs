@@ -38,7 +38,7 @@ use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
-/// A person's question about sessions waits this long at most.
+/// The sync interval, and so the longest that an operator's query about sessions waits to reach the agent.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -96,7 +96,7 @@ async fn sample(
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            // A new limit is applied to a new sample.
+            // Take a sample at once, so that a new limit is applied to fresh data.
             Ok(()) = orders.changed() => ticks.reset(),
         }
         let wanted = orders.borrow_and_update().clone().unwrap_or_default();
@@ -107,7 +107,7 @@ async fn sample(
         }
         let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(hosting.server())).await {
             Ok(Ok(sample)) => sample,
-            // The health check reports that PostgreSQL is down. Its disks matter most just then.
+            // The health check reports that PostgreSQL is down. Still publish the disks, which matter most then.
             failed => {
                 debug!(error = ?failed.map(Result::err), "cannot measure the load");
                 Sample::default()

@@ -1,6 +1,6 @@
 //! Limits the WAL that moves' slots hold, and removes what abandoned moves have left.
 //!
-//! The source runs no step while the target loads, and none at all after a registry restore or on a former primary.
+//! Steps cannot do this: the source runs none while the target loads, nor after a registry restore or a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use crate::steps::online::password;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 const LIMIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Dropping a slot that holds less frees next to nothing.
+/// A slot that retains less than this is not worth dropping to free space.
 const RETAINED_BYTES_MIN: u64 = 64 << 20;
 
 /// The moves away from this group that have not ended.
@@ -41,7 +41,7 @@ impl OpenMoves {
         OpenMoves { asked, names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect() }
     }
 
-    /// A move's further slots have a suffix.
+    /// Whether this name belongs to an open move. A move's additional slots have a suffix.
     fn includes(&self, name: &str) -> bool {
         self.names.iter().any(|open| name.starts_with(open))
     }
@@ -77,7 +77,7 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
     Ok(())
 }
 
-/// DDL fails a move, but only the follower notices it, which may be hours later.
+/// Stops publishing if a table has lost its key, so that it stays writable. The follower may not notice for hours.
 async fn keep_writable(server: &Server, slot: &Slot) {
     let (Ok(tenant), true) = (TenantId::parse(&slot.database), source::is_name(&slot.name)) else {
         return;
@@ -118,7 +118,8 @@ struct Sweeper {
     hosting: Hosting,
     data_dir: PathBuf,
     open: watch::Receiver<Option<OpenMoves>>,
-    /// The OIDs of each database's publications, and the moves among them. It is opened again only when those change.
+    /// The OIDs of each database's publications, and the moves among them.
+    /// A database is reread only when its OIDs change.
     publications: BTreeMap<TenantId, (Vec<i64>, Vec<String>)>,
 }
 
@@ -141,7 +142,7 @@ impl Sweeper {
             return Ok(());
         }
 
-        // Whatever was found above belongs to a move that had begun by now.
+        // Wait for a list that was requested after now. It includes every open move whose objects were found above.
         let found = Instant::now();
         let is_later = |open: &Option<OpenMoves>| open.as_ref().is_some_and(|open| open.asked > found);
         let answer = self.open.wait_for(is_later).await.map(|open| open.clone());

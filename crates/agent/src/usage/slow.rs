@@ -18,14 +18,14 @@ use tracing::{info, warn};
 use super::LatestOrders;
 use crate::hosting::Hosting;
 
-/// For each tenant.
+/// The most statements to keep for each tenant.
 const KEPT_MAX: usize = 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// Statements that wait for their database's names to be read.
 const QUEUE_MAX: usize = 4_096;
 const NAMES_EVERY: Duration = Duration::from_secs(60);
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
-/// While nothing can be sampled.
+/// The pause while nothing can be sampled.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A handle to the latest slow statements of each tenant.

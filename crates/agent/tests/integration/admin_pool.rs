@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::fixture::{self, TestInstance, TestTenant};
 
-/// Less than `statement_timeout`, which ends everything.
+/// Less than `statement_timeout`, so that a statement is not ended by that instead.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pid of the pooled session that runs the query.
@@ -25,7 +25,7 @@ async fn ends(host: &Host, pid: i32) {
         if there == 0 {
             return;
         }
-        assert!(Instant::now() < until, "session {pid} goes on");
+        assert!(Instant::now() < until, "session {pid} is still open");
     }
 }
 
@@ -60,7 +60,7 @@ async fn a_session_is_reset_after_success_and_closed_after_failure() {
     // A session with a failed transaction is closed.
     host.server().in_one_transaction("postgres", &script("SELECT 1 / 0")).await.unwrap_err();
     ends(host, first).await;
-    // So is a session in a database that may be dropped.
+    // A session in a database that may be dropped is closed too.
     host.server().in_one_transaction("template1", &script("SELECT 1")).await.unwrap();
     let inside = "SELECT pid FROM pg_stat_activity WHERE datname = 'template1' AND usename = 'ctl_agent'";
     let inside: Option<i32> = sqlx::query_scalar(inside).fetch_optional(host.server()).await.unwrap();
@@ -83,7 +83,7 @@ async fn an_abandoned_statement_ends_with_its_session() {
         }
     };
     let given_up = tokio::select! {
-        ended = sqlx::query("SELECT pg_sleep(3600)").execute(host.server()) => panic!("it does not sleep: {ended:?}"),
+        ended = sqlx::query("SELECT pg_sleep(3600)").execute(host.server()) => panic!("the statement ended early: {ended:?}"),
         pid = asleep => pid,
     };
     ends(host, given_up).await;

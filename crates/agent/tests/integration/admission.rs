@@ -44,7 +44,7 @@ fn listing(tenants: &[&TestTenant]) -> Allowlists {
     tenants.iter().map(entry).collect()
 }
 
-/// As the tenant's service, without a certificate.
+/// Connects as the tenant's service does, without a client certificate.
 async fn connect(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<PgConnection, String> {
     instance.enter_at(port, tenant, &tenant.login, tenant.tenant.id.as_str()).await
 }
@@ -100,7 +100,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
         "only a tenant that is listed is admitted again"
     );
 
-    // The block is saved: no registry repeats it after the restart.
+    // The block is saved, so it survives the restart without a registry.
     instance.host.supervisor().stop().await?;
     instance.host = Host::start(instance.settings.clone(), Tasks::default()).await?;
     (tenant.host, tenant.hosting) = (instance.host.clone(), instance.host.clone().into());
@@ -132,14 +132,15 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() -> Result<()> {
+async fn steps_set_a_primarys_allowlists_and_the_registry_sets_a_standbys() -> Result<()> {
     let instance = TestInstance::new().await;
     let host = &instance.host;
     let (mut tenant, unknown) = (onboard(&instance).await?, onboard(&instance).await?);
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
     let written = host.hba().allowlists();
 
-    // A late answer: an earlier allowlist, and a tenant that is missing. A pause without a demotion changes nothing.
+    // A primary ignores a late answer that has an outdated allowlist and lacks a tenant,
+    // even after being briefly closed.
     tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
     host.hba().admit(listing(&[&tenant]), Blocked::default())?;
     let session = open(&instance, remote, &tenant).await?;
@@ -161,7 +162,7 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     wait_refused(&instance, remote, &tenant).await?;
     assert!(is_alive(&mut stays).await);
 
-    // As if replayed: the login is retired, and later gets a new password.
+    // Simulate replayed changes: the login is retired, and later gets a new password.
     let role = format!("{}_a", tenant.tenant.id);
     let alter = async |how: &str| {
         host.server().in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")]).await
@@ -177,7 +178,7 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     sweeper.sweep(host).await?;
     wait_ended(old_password).await?;
 
-    // No step runs here until the promotion, after which the replayed password is no finding.
+    // No step runs here until the promotion. After it, the isolation check accepts the replayed password.
     let folder = tempfile::tempdir()?;
     let executor = StepExecutor::new(
         host.clone(),

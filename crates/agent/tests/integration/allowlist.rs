@@ -157,7 +157,7 @@ async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut Tes
     case.ends_all = true;
     case.forward("change_doors").await.unwrap();
     let result = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(result.is_err(), "it was meant");
+    assert!(result.is_err(), "ends_all must end the session");
 
     case.ends_all = false;
     case.tenant.allowlist = former.clone();
@@ -222,7 +222,7 @@ async fn the_repair_ends_a_session_from_a_forbidden_address() {
     let id = &case.tenant.id;
     let hosting = bench.host.clone().into();
     let repaired = async || repair::tenant(&hosting, &allowed(), id, &[Rule::Session].into(), None).await;
-    assert_eq!(repaired().await, Ok(false), "both may be there");
+    assert_eq!(repaired().await, Ok(false), "both sessions are allowed");
 
     // Change the allowlist without the step, which would terminate the session.
     let list = Some(cidrs(&["10.0.0.0/8"]));
@@ -235,14 +235,14 @@ async fn the_repair_ends_a_session_from_a_forbidden_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_address_of_a_listen_name_is_always_allowed() {
-    // Nothing is sent: this asks for the address that others would see.
+    // Nothing is sent: connecting a UDP socket only selects this machine's outward address.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let seen = socket.connect("198.51.100.1:9").and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
         let test = "the_address_of_a_listen_name_is_always_allowed";
         return fixture::not_played(test, "this machine has no address but the loopback's");
     };
-    // With its last two numbers joined, the address is resolved as a name is.
+    // Joining the last two numbers makes the address go through name resolution.
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
     let bench = TestInstance::set(|settings| settings.listen = name).await;
@@ -276,7 +276,7 @@ async fn the_allowlist_applies_to_ipv6_clients() {
     assert_eq!(code.as_deref(), Some("28000"));
 }
 
-/// The CPU time that PostgreSQL spends on one probe. Unlike the time on a clock, it does not depend on other tests.
+/// The CPU time that PostgreSQL spends on one probe. Unlike elapsed time, it does not depend on other tests.
 async fn cost_of(probe: &HbaProbe, data_dir: &Path) -> Duration {
     const PROBES: u32 = 50;
     const TICK: Duration = Duration::from_millis(10);
@@ -323,10 +323,10 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     println!(
         "{TENANTS} tenants: changed in {changed:?}, a probe takes {among_all:?}, and {baseline:?} without them"
     );
-    assert!(changed < Duration::from_secs(5), "{changed:?} to change one");
+    assert!(changed < Duration::from_secs(5), "{changed:?} to change one allowlist");
     assert!(
         among_all < baseline + Duration::from_millis(30),
-        "{among_all:?} to connect, and {baseline:?} without them"
+        "{among_all:?} to connect, and {baseline:?} without the other tenants"
     );
     host.hba().set_allowlist(&last, None).await.unwrap();
     assert_eq!(probe.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));

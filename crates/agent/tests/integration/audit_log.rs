@@ -1,4 +1,4 @@
-//! What is done in a real PostgreSQL becomes audit records, with pgaudit and without it.
+//! Activity in a real PostgreSQL becomes audit records, with pgaudit and without it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -79,7 +79,7 @@ impl Audited {
         }
     }
 
-    /// As a person on the server's socket, who imitates the agent.
+    /// Connects as a person who uses the server's socket to imitate the agent.
     async fn superuser(&self, database: &str, options: &[(&str, &str)]) -> PgConnection {
         let name = sqlx::query_scalar("SELECT current_setting('application_name')");
         let name: String = name.fetch_one(self.bench.host.server()).await.unwrap();
@@ -162,7 +162,7 @@ async fn has_pgaudit(host: &Host) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn postgresql_alone_records_changes_people_and_tampering() {
+async fn changes_personal_logins_and_tampering_are_recorded_without_pgaudit() {
     let mut audited = Audited::new(false).await;
     assert!(!has_pgaudit(&audited.bench.host).await);
     operations_are_named(&mut audited, false).await;
@@ -246,7 +246,7 @@ async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
     let nested = of(&migrator, "CREATE TABLE nested");
     let sources: Vec<&str> = nested.iter().map(|one| one.source.as_str()).collect();
     assert_eq!(sources, ["pgaudit"][..usize::from(pgaudit)]);
-    // Neither the agent's logins and queries, nor what its probes try.
+    // The agent's own logins and queries are not recorded, and neither are its probes' attempts.
     let is_change = |one: &&Record| ["ddl", "role"].contains(&one.kind.as_str()) && !one.role.ends_with("_a");
     let others: Vec<&Record> = records.iter().filter(|one| !is_change(one)).collect();
     assert!(others.iter().all(|one| one.kind == "login" && one.role == migrator), "{others:#?}");
@@ -410,7 +410,7 @@ async fn tampering_is_recorded(audited: &mut Audited) {
     let found = audited.problems().await;
     assert!(found.iter().any(|one| one.contains("was removed before all of it was read")), "{found:?}");
 
-    // Old and not the current file, but not read either.
+    // An old file is not pruned until the collector has read it.
     let unread = audited.bench.settings.data_dir.join("log/postgresql-2020-01-01_000000.json");
     fs::File::create(&unread).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     audited.bench.host.prune_logs();

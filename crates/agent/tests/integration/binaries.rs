@@ -75,7 +75,7 @@ async fn logs(agent: &Agent, texts: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_agent_logs_its_life_and_backs_off_without_a_quorum() -> Result<()> {
+async fn the_agent_logs_its_lifecycle_and_backs_off_without_a_quorum() -> Result<()> {
     let fleet = Fleet::builder().nodes(3).regions(["vn"]).start().await?;
     let agent = fleet.agent("vn-1")?;
     let started = "PostgreSQL has started";

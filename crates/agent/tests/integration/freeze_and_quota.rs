@@ -1,4 +1,5 @@
-//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave, and those of releases.
+//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave behind, and how those
+//! installed by earlier releases are handled.
 
 use std::io::{Seek, Write};
 
@@ -186,7 +187,7 @@ async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance
         assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
         rig.unfreeze().await;
 
-        // The list of tables from before the upgrade still counts.
+        // A freeze from before the upgrade still detects a table that was created after it.
         rig.as_superuser(freeze).await;
         rig.case.as_owner(&format!("CREATE TABLE {late} ()")).await;
         rig.expect_failed_move(&format!("a function created public.{late}")).await;

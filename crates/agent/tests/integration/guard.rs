@@ -39,7 +39,7 @@ fn signal(pid: i32, signal: Signal) -> Result<()> {
     Ok(kill_process(Pid::from_raw(pid).unwrap(), signal)?)
 }
 
-/// Does not use the guard's own way of finding processes.
+/// Whether the process is dead. This does not use the guard's own way of finding processes.
 fn is_dead(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.ok().is_none_or(|stat| stat.contains(") Z ") || stat.contains(") X "))
@@ -79,7 +79,7 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     processes.push(postmaster(&instance)?);
     signal(postmaster(&instance)?, Signal::STOP)?;
     signal(backend, Signal::STOP)?;
-    // As after a reuse of the number: the file names another instance's postmaster.
+    // Simulate a reused pid: the file names another instance's postmaster.
     let pid_file = instance.settings.data_dir.join("postmaster.pid");
     std::fs::write(&pid_file, format!("{}\n", postmaster(&neighbour)?))?;
     let mut bystander = Command::new("sleep").arg("600").current_dir(&instance.settings.data_dir).spawn()?;

@@ -125,7 +125,7 @@ impl Fixture {
 async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     let mut fixture = Fixture::new(8).await;
     let [a, _] = fixture.round().await;
-    assert_eq!(a.verdict, Some(Ok(Some(6))), "in over TLS, and it sees its version");
+    assert_eq!(a.verdict, Some(Ok(Some(6))), "the probe logs in and reads the version");
     assert!(a.stats.tried_ms.is_some() && a.stats.size_bytes.is_some_and(|bytes| bytes > 1 << 20));
     assert!(a.stats.live_rows.is_some() && a.stats.xid_age > 0, "{:?}", a.stats);
     // Updates six rows, too few for autovacuum. PostgreSQL counts the dead ones a moment later.
@@ -143,16 +143,16 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     }
     let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
     fixture.round().await;
-    assert_eq!(fixture.registry.fetches.load(Ordering::Relaxed), fetches, "a password is asked for once");
+    assert_eq!(fixture.registry.fetches.load(Ordering::Relaxed), fetches, "a password is fetched only once");
 
     let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
     // The login is disabled.
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
-    assert!(matches!(fixture.verdict(1).await, Some(Ok(_))), "one failure is no verdict");
+    assert!(matches!(fixture.verdict(1).await, Some(Ok(_))), "one failure is not reported");
     assert!(matches!(fixture.verdict(1).await, Some(Err((Cause::TurnedAway, _)))));
     fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
-    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "it is back at once");
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "one success clears the failure");
 
     // The connection limit is reached.
     fixture.run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0")).await;
@@ -182,7 +182,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
         assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
     }
     let again = fixture.registry.fetches.load(Ordering::Relaxed);
-    assert_eq!(again, fetches + 1, "it is not asked for with each try");
+    assert_eq!(again, fetches + 1, "the password is not fetched for every probe");
     // A new credential version is fetched at once.
     fixture.registry.passwords.lock().insert(id, forgotten.to_string());
     fixture.registry.version.fetch_add(1, Ordering::Relaxed);
@@ -236,7 +236,7 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
         fixture.round().await;
     }
     let [a, b] = fixture.round().await;
-    assert!(a.verdict.is_some() && b.verdict.is_some(), "one a round, in turn");
+    assert!(a.verdict.is_some() && b.verdict.is_some(), "each round probes the next tenant");
     let role = Ident::role(&fixture.a.tenant.id, RoleSuffix::A).quoted();
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     // The tenant is probed by the second round, and after that failure in every round.
@@ -249,11 +249,11 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
     let (mut last, before) = (a.tried, b.tried);
     for _ in 0..2 {
         let [a, _] = fixture.round().await;
-        assert!(a.tried > last, "it was not tried again");
+        assert!(a.tried > last, "the failing tenant was not probed again");
         last = a.tried;
     }
     let [_, b] = fixture.round().await;
-    assert!(b.tried > before, "it had no turn");
+    assert!(b.tried > before, "the other tenant was never probed");
     // A removed tenant is forgotten.
     fixture.registry.passwords.lock().remove(&fixture.a.tenant.id);
     fixture.checker.round(&mut fixture.schedule).await;
@@ -333,7 +333,7 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
     assert_eq!(fixture.cause().await, Some(Cause::Full));
     drop(sessions);
 
-    // No catalog shows that the probes no longer trust the certificate. One routine probe finds it for all.
+    // No catalog shows that the CA file is gone. One routine probe fails, and then all tenants are probed.
     std::fs::remove_file(&fixture.bench.settings.tls.ca).unwrap();
     for _ in 0..8 {
         fixture.round().await;

@@ -44,7 +44,7 @@ async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Each path with its ctime, which any change of content, mode or owner moves.
+/// Each path with its ctime, which changes with its content, mode or owner.
 fn snapshot(path: &Path) -> Vec<(PathBuf, i64, i64)> {
     let metadata = fs::metadata(path).unwrap();
     let mut all = vec![(path.to_owned(), metadata.ctime(), metadata.ctime_nsec())];
@@ -100,7 +100,7 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     assert_refused(&settings, "holds a standby").await;
     fs::remove_file(data.join("standby.signal")).unwrap();
 
-    // The agent's own directory is still its own after someone has replaced the generated files.
+    // The agent still recognizes its directory after the generated files were replaced by hand.
     for file in ["postgresql.conf", "pg_hba.conf"] {
         fs::write(data.join(file), "# edited").unwrap();
     }

@@ -136,7 +136,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     one.run("REINDEX INDEX CONCURRENTLY public.word_pkey").await;
     assert_eq!(one.check().await.damage(), None);
 
-    // A file has lost its end, with and without statistics. Statistics alone, which may be old, are no damage.
+    // A file is truncated, with and without statistics. Outdated statistics alone do not count as damage.
     for (analyze, pages) in [("ANALYZE public.cut", 10), ("ANALYZE public.cut", 0), ("", 10), ("", 0)] {
         one.run(&format!(
             "CREATE TABLE public.cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); \
@@ -186,7 +186,7 @@ async fn a_table_may_be_dropped_while_the_relations_are_listed() {
 }
 
 #[tokio::test]
-async fn writes_and_schema_changes_during_a_check_are_not_taken_for_damage() {
+async fn writes_and_schema_changes_during_a_check_are_not_reported_as_damage() {
     let one = Fixture::new().await;
     let work = async {
         let mut session = one.session().await;

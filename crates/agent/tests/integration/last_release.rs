@@ -1,4 +1,4 @@
-//! Today's agent opens the files that the last release's agent wrote (`tests/releases`).
+//! The current agent opens the files that the last release's agent wrote (`tests/releases`).
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Loads a backup into a side database, with and without the edits of catalogs that keep computed values.
+//! Loads a backup into a side database, with and without the catalog edits that preserve computed values.
 
 use futures::{StreamExt, stream};
 use reeve_database::backup::archive::Archive;
@@ -15,7 +15,7 @@ use reeve_storage::backup::Contents;
 
 use crate::fixture::{TestInstance, TestTenant};
 
-/// `price.gross` and the view `stale` would come out differently now. The other two would not.
+/// Recomputing `price.gross` or the view `stale` gives other values than the stored ones. The other two give the same.
 const SCHEMA: &str = "CREATE FUNCTION taxed(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 1';
     CREATE FUNCTION doubled(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2';
     CREATE TABLE price (net int, gross int GENERATED ALWAYS AS (taxed(net)) STORED);
@@ -77,7 +77,7 @@ async fn without_catalog_edits_values_are_computed_again_and_differences_are_nam
     }
 }
 
-/// As the step `take_backup` does, without a store.
+/// Takes a backup as the step `take_backup` does, but without a store.
 async fn back_up(case: &TestTenant) -> (Vec<u8>, Contents) {
     let (server, database) = (case.host.server(), case.tenant.id.as_str());
     let mut session = dump_session(server, database).await.unwrap();

@@ -17,7 +17,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
 use crate::fixture::{TestInstance, TestTenant, forward, undo};
 
-/// Only a hang takes this long.
+/// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn next(case: &TestTenant) -> Login {
@@ -177,7 +177,7 @@ async fn assert_retires(
 ) {
     let (case, former) = shared;
     let retired = tokio::time::timeout(TIMEOUT, case.forward("retire_login")).await;
-    retired.expect("it was held up for ever").unwrap();
+    retired.expect("the step was blocked").unwrap();
     assert!(!lets_in(case, former).await && lets_in(case, &case.login).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);
     stop.store(true, Ordering::SeqCst);
@@ -243,7 +243,7 @@ async fn paused_after_authentication(
         if there > 0 {
             return waiting;
         }
-        assert!(!waiting.is_finished(), "it does not wait");
+        assert!(!waiting.is_finished(), "the client did not pause");
         tokio::task::yield_now().await;
     }
 }
@@ -258,8 +258,8 @@ async fn a_client_that_pauses_after_authentication_is_ended_too() {
         let waiting = paused_after_authentication(&bench, &case, login).await;
         case.forward(step).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, waiting).await;
-        let answers = ended.expect("it is inside, or waits still").unwrap();
-        assert!(step != "retire_login" || answers == 0, "its password was good still");
+        let answers = ended.expect("the session was not ended").unwrap();
+        assert!(step != "retire_login" || answers == 0, "the retired login ran a query");
     }
     case.undo_all().await;
 }
@@ -293,7 +293,7 @@ async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() 
     tokio::time::sleep(Duration::from_secs(1)).await;
     for step in ["retire_login", "change_doors"] {
         let done = tokio::time::timeout(TIMEOUT, case.forward(step)).await;
-        done.expect("it was held up for ever").unwrap();
+        done.expect("the step was blocked").unwrap();
     }
     assert!(!lets_in(&case, &former).await);
     stop.store(true, Ordering::SeqCst);
@@ -319,7 +319,7 @@ async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
     let given = bench.host.desired_logins().checksums();
     case.forward("retire_login").await.unwrap_err();
     assert_eq!(usable(&bench.host, &case).await, [Slot::A, Slot::B]);
-    assert_eq!(bench.host.desired_logins().checksums(), given, "it got another password for nothing");
+    assert_eq!(bench.host.desired_logins().checksums(), given, "the password was reset needlessly");
     sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
 
     let leaked = Context { leaked: true, ..case.context() };
@@ -409,7 +409,7 @@ async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    // As psql's `\password` sends it. PostgreSQL's raw log keeps the statement.
+    // Send a verifier, as psql's `\password` does, because PostgreSQL's raw log keeps the statement.
     let same = postgres_protocol::password::scram_sha_256(former.password.as_bytes());
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
     let alterers: Vec<_> =
@@ -429,7 +429,7 @@ async fn the_former_login_is_retired_while_the_active_one_keeps_changing_its_pas
     let (case, in_use) = &*shared;
     while lets_in(case, in_use).await {}
     let retired = tokio::time::timeout(TIMEOUT, case.forward("retire_login")).await;
-    retired.expect("it was held up for ever").unwrap();
+    retired.expect("the step was blocked").unwrap();
     assert!(!lets_in(case, &former).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);
 

@@ -5,7 +5,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
-/// Sets, for a database or a role, everything that any role may set, to the end of its range.
+/// Sets every setting that any role may change to an extreme value, for a database or a role.
 const SPOIL: &str = "DO $$ DECLARE one record; BEGIN FOR one IN \
     SELECT name, CASE WHEN vartype = 'bool' THEN (NOT boot_val::bool)::text \
         WHEN vartype = 'enum' THEN (SELECT v FROM unnest(enumvals) v ORDER BY v = boot_val LIMIT 1) \
@@ -15,8 +15,8 @@ const SPOIL: &str = "DO $$ DECLARE one record; BEGIN FOR one IN \
     FROM pg_settings WHERE context = 'user' AND name !~ '^transaction_(iso|read|def)' AND name !~ 'SKIPPED' LOOP \
     EXECUTE format('ALTER TARGET SET %I = %L', one.name, one.value); END LOOP; END $$";
 
-/// What cannot change or end Reeve's own SQL. A setting that a new version of PostgreSQL adds must be listed here, or
-/// be set by the agent.
+/// The settings that cannot affect Reeve's own SQL.
+/// A setting that a new version of PostgreSQL adds must be listed here, or be set by the agent.
 const HARMLESS: &str = "_cost$|_mem$|^geqo|^jit_|^vacuum_|^debug_|^trace_|^wal_|^lc_|parallel|_buffers$|_concurrency$\
     |^enable_(async|distinct|gather|group|incremental|material|memoize|partition|presorted|self_join)\
     |^default_(statistics|text_search|toast|table)|^(backend_flush_after|backslash_quote|check_function_bodies\

@@ -27,7 +27,7 @@ use crate::fixture::{self, FixedCredential, TestInstance, TestTenant, free_port,
 
 /// PostgreSQL's `invalid_password`, also for a role without a password.
 const WRONG_PASSWORD: &str = "28P01";
-/// Only a hang takes this long.
+/// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A streaming standby of the test's instance.
@@ -171,7 +171,7 @@ impl Fixture {
         let mut session = entered.await?;
         let follows: bool =
             sqlx::query_scalar("SELECT pg_is_in_recovery()").fetch_one(&mut session).await.unwrap();
-        assert!(follows, "that is no standby");
+        assert!(follows, "the server is not a standby");
         Ok(())
     }
 

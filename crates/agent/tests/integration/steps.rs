@@ -30,7 +30,10 @@ async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing(bench: &Te
         assert!(matches!(case.forward(step).await.unwrap(), Outcome::Done(_)), "{step}");
     }
     for step in ["create_roles", "create_database", "open_doors", "migrate", "seed"] {
-        assert!(matches!(case.forward(step).await.unwrap(), Outcome::AlreadyTrue(_)), "{step} was not true");
+        assert!(
+            matches!(case.forward(step).await.unwrap(), Outcome::AlreadyTrue(_)),
+            "{step} did its work again"
+        );
     }
     let Outcome::Done(proof) = case.forward("probe").await.unwrap() else {
         panic!("a probe always runs again")
@@ -106,7 +109,8 @@ async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(benc
     assert_eq!(refused(HbaProbe { tls: false, ..own.clone() }).await, rejected);
     for kind in ["true", "database"] {
         let response = refused(HbaProbe { replication: Some(kind), ..own.clone() }).await;
-        // A walsender for its own database passes the rules and fails at the missing attribute, after the password.
+        // A walsender for its own database passes the HBA rules.
+        // It lacks REPLICATION, but that is checked after the password.
         assert!(response == rejected || kind == "database", "{kind}: {response:?}");
     }
     // The second layer: without CONNECT, a role is refused even if the HBA rules admit it.
@@ -147,7 +151,7 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         }
         let result = case.forward("migrate").await;
         let refused = result.as_ref().is_err_and(|error| error.is_permanent());
-        // A GRANT that grants nothing is only a warning to PostgreSQL; then nothing must have been granted.
+        // A GRANT without the right to grant only raises a warning, so it may succeed, but it must grant nothing.
         assert!(refused || attack.starts_with("GRANT"), "{attack}: {result:?}");
         let mut session = case.host.server().control("postgres").await.unwrap();
         let privileged: i64 = sqlx::query_scalar(
@@ -215,12 +219,12 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     let migrator = format!("{}_mig", case.tenant.id);
     let by_migrator = ["bait", "default", "rule", "schema_migrations", "view"];
     let expected: Vec<_> = by_migrator.map(|statement| (migrator.clone(), statement.to_owned())).into();
-    assert_eq!(sprung().await, expected, "the traps work, and spring for the tenant's own role");
+    assert_eq!(sprung().await, expected, "the traps run, and only as the tenant's own role");
     // The same for a seed file.
     let mut again = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
     sqlx::raw_sql("TRUNCATE traps.sprung").execute(&mut again).await.unwrap();
     case.forward("seed").await.unwrap();
-    assert_eq!(sprung().await, expected, "they spring in a seed");
+    assert_eq!(sprung().await, expected, "the traps also run in a seed file");
     // The probe and the isolation check set off none of them.
     for step in ["probe", "audit"] {
         case.forward(step).await.unwrap();
@@ -343,14 +347,14 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     };
     let let_go = tokio::time::timeout(std::time::Duration::from_secs(60), let_go);
     let (started, let_go) = tokio::join!(second.supervisor().ensure_running(), let_go);
-    let_go.expect("no try has failed");
+    let_go.expect("no start attempt failed");
     started.unwrap();
     assert_ne!(pid(), before);
-    assert_eq!(second.postmaster().starts(), 1, "one death, and one start");
+    assert_eq!(second.postmaster().starts(), 1, "all attempts count as one start");
     second.supervisor().stop().await.unwrap();
     assert_eq!(second.health().await.check, CheckResult::Refused);
     second.supervisor().ensure_running().await.unwrap();
-    assert!(!second.is_up().await, "a stopped one was started again");
+    assert!(!second.is_up().await, "a stopped instance was started again");
 }
 
 async fn hba_rules_that_cannot_be_written_are_rolled_back(bench: &TestInstance) {
@@ -415,7 +419,7 @@ async fn a_tenant_that_locks_its_own_role_is_still_disconnected(bench: &TestInst
     .await
     .unwrap();
     assert!(matches!(case.forward("close_doors").await.unwrap(), Outcome::Done(_)));
-    assert!(sqlx::query("SELECT 1").execute(&mut session).await.is_err(), "its session goes on");
+    assert!(sqlx::query("SELECT 1").execute(&mut session).await.is_err(), "the session is still open");
     case.undo_all().await;
 }
 
@@ -435,7 +439,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         neighbour.forward(step).await.unwrap();
     }
-    // Nor can the neighbour's open transactions, which lock the tenant's database and roles by naming them.
+    // The neighbour's open transactions cannot block it either, though they lock the tenant's database and roles.
     let (database, login) = (&gone.tenant.id, &neighbour.login.password);
     let mut holders = Vec::new();
     for names in [

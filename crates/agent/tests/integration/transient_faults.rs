@@ -31,7 +31,7 @@ impl SmallDisk {
             .args(["-t", "tmpfs", "-o", "size=192m,mode=0755", "tmpfs"])
             .arg(&folder)
             .status();
-        assert!(mounted.unwrap().success(), "mounting takes root");
+        assert!(mounted.unwrap().success(), "mounting needs root");
         SmallDisk(folder)
     }
 
@@ -67,7 +67,7 @@ async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
     disk.fill();
     for _ in 0..2 {
         let error = late.forward("create_database").await.unwrap_err();
-        assert!(!error.is_permanent(), "it passes: {error}");
+        assert!(!error.is_permanent(), "a full disk must be retryable: {error}");
         // PostgreSQL stops if it cannot write its WAL, so the error can also be a lost connection.
         let code = error.code().to_owned();
         assert!(
@@ -103,7 +103,7 @@ async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     let limit = Duration::from_secs(2);
     let began = Instant::now();
     let hung: StepReport = perform(&executor, &order(&case, (3, "migrate"), 1, limit)).await.unwrap();
-    assert!(began.elapsed() >= limit, "it had its time");
+    assert!(began.elapsed() >= limit, "the step timed out early");
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
@@ -114,7 +114,7 @@ async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     holder.close().await.unwrap();
     let done = perform(&executor, &order(&case, (3, "migrate"), 2, limit * 30)).await.unwrap();
     assert_eq!(done.outcome(), Reported::AlreadyTrue, "{done:?}");
-    assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
+    assert_eq!(migrating(&bench).await, 0, "the hung attempt's session is still open");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,11 +134,11 @@ async fn a_hung_step_is_abandoned_when_its_operation_rolls_back() {
     };
     let both = async { tokio::join!(perform(&executor, &hangs), rolls_back) };
     let both = tokio::time::timeout(Duration::from_secs(60), both).await;
-    let (hung, undone) = both.expect("what hung was waited for");
+    let (hung, undone) = both.expect("the undo waited for the hung step");
     let hung = hung.unwrap();
     assert_eq!((hung.outcome(), hung.code.as_str()), (Reported::Retry, "OVERTAKEN"), "{hung:?}");
     assert_eq!(undone.outcome(), Reported::Done, "{undone:?}");
-    assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
+    assert_eq!(migrating(&bench).await, 0, "the hung attempt's session is still open");
 }
 
 /// Alters its own role in a transaction that stays open, even after the client has disconnected.
@@ -153,10 +153,10 @@ async fn a_hung_migration_that_locks_its_own_role_does_not_block_the_next_attemp
         case.forward(step).await.unwrap();
     }
     tokio::select! {
-        ended = case.forward("migrate") => panic!("it does not hang: {ended:?}"),
+        ended = case.forward("migrate") => panic!("the migration did not hang: {ended:?}"),
         () = async { while sleeping(&bench).await == 0 {} } => {}
     }
-    assert_eq!(sleeping(&bench).await, 1, "it ended with the try");
+    assert_eq!(sleeping(&bench).await, 1, "the session must outlive its attempt");
     case = case.with_files(&bench, "own", &[("V001__x.sql", "CREATE TABLE a ();")]);
     case.forward("migrate").await.unwrap();
     assert_eq!(sleeping(&bench).await, 0);
@@ -218,7 +218,7 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     let refused = ask((0, "create_roles"), 1).await;
     assert_eq!((refused.outcome(), refused.code.as_str()), (Reported::Retry, "AGENT_DISK"), "{refused:?}");
     assert!(refused.error.contains("the new epoch") && refused.error.contains("No space"), "{refused:?}");
-    assert_eq!(roles_of(&bench, &case).await, 0, "an order was obeyed before its epoch was kept");
+    assert_eq!(roles_of(&bench, &case).await, 0, "an order ran before its epoch was saved");
 
     disk.clear();
     let done = ask((0, "create_roles"), 2).await;
@@ -229,7 +229,7 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     assert_eq!((lost.outcome(), lost.code.as_str()), (Reported::Retry, "AGENT_DISK"), "{lost:?}");
     assert!(lost.error.contains("the outcome"), "{lost:?}");
     let report = ask((0, "create_roles"), 2).await;
-    assert_eq!(report, done, "what was kept before is known");
+    assert_eq!(report, done, "the earlier outcome is still recalled");
 
     // Space is freed within the timeout, so the attempt succeeds. The earlier attempt already created the database.
     let waits = tokio::spawn(ask((1, "create_database"), 2));
@@ -304,5 +304,5 @@ async fn assert_waits_and_fails(
         (Reported::Retry, why.0, why.1)
     );
     let took = began.elapsed();
-    assert!(limit / 2 < took && took < limit, "{took:?}: it has the step's time, and no more");
+    assert!(limit / 2 < took && took < limit, "{took:?}: must wait, but fail within the timeout");
 }

@@ -119,7 +119,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
 
     group.unset("work_mem").await;
     group.expect("work_mem", Applied, "4MB", "").await;
-    // A copy from a node that is behind changes nothing.
+    // An older configuration, from a node that lags, changes nothing.
     apply_config(&group.bench.host, &Config::default(), Revision(1)).await.unwrap();
     group.reboot().await;
     group.expect("random_page_cost", Applied, "1.1", "").await;
@@ -146,7 +146,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     group.expect("shared_buffers", Rejected, "32MB", "shared memory").await;
     group.expect("work_mem", Applied, "8MB", "").await;
 
-    // A reload accepts this value, and the next start does not, whatever the reason for that start.
+    // A reload accepts this value, but the next start fails with it, even a start that the registry did not request.
     group.set(&[("min_wal_size", "2MB"), ("max_connections", "50")]).await;
     group.expect("min_wal_size", Applied, "2MB", "").await;
     group.reboot().await;
@@ -164,7 +164,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
+async fn a_request_restarts_postgres_once_even_if_the_agent_crashes_halfway() {
     let mut group = Group::new().await;
     let first = group.postmaster();
     group.restart().await;

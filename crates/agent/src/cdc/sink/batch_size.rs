@@ -3,7 +3,7 @@
 //! The limit halves when a request is too large. A larger size is tried after some successes, and more rarely each time
 //! that fails, so an outage does not leave a stream slow and a real limit costs few requests.
 
-/// How many requests at the limit come before a larger one: at first, and at most.
+/// The initial and the largest number of successful requests at the limit before a larger size is tried.
 const GROW_AFTER_MIN: u32 = 4;
 const GROW_AFTER_MAX: u32 = 4_096;
 
@@ -38,7 +38,7 @@ impl BatchSize {
         self.proven.is_some_and(|proven| bytes > proven)
     }
 
-    /// `was_cut`: the limit kept further events out of the request.
+    /// Records a success. `was_cut`: the limit kept further events out of the request.
     pub(super) fn stored(&mut self, bytes: usize, was_cut: bool) {
         self.has_failed = false;
         if self.is_trial(bytes) {
@@ -59,7 +59,7 @@ impl BatchSize {
         (self.limit, self.successes) = (proven.unwrap_or(bytes / 2), 0);
     }
 
-    /// The size may have caused the failure. The first time the request is repeated as it was, with the same id.
+    /// Records a failure that the size may have caused. The first retry is unchanged, so it has the same id.
     pub(super) fn failed(&mut self, bytes: usize) {
         if std::mem::replace(&mut self.has_failed, true) {
             self.too_large(bytes);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_real_limit_is_tried_rarely_and_a_raised_one_is_found() {
+    fn a_receivers_limit_is_rarely_exceeded_and_a_raised_limit_is_found() {
         let mut size = BatchSize::new();
         assert_eq!(send(&mut size, 10_000, 102_400), 10);
         assert_eq!(size.limit(), 64 << 10);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn one_failure_changes_nothing_and_an_outage_is_soon_forgotten() {
+    fn one_failure_keeps_the_limit_and_it_recovers_soon_after_an_outage() {
         let mut size = BatchSize::new();
         size.failed(BATCH);
         assert_eq!(size.limit(), usize::MAX);

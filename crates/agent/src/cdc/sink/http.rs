@@ -13,17 +13,17 @@ use zeroize::Zeroizing;
 use super::batch_size::BatchSize;
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// The size of a smaller event is no likely reason for a failure.
+/// A failure is blamed on a single event's size only if the event is at least this large.
 const LARGE_EVENT_BYTES: usize = 64 << 10;
 
 type Events = [(EventId, Range<usize>)];
 
 pub(in crate::cdc) struct Http {
     endpoint: Endpoint,
-    /// Each signs every request.
+    /// The signing keys. Every request is signed with each of them.
     keys: Vec<Zeroizing<Vec<u8>>>,
     size: BatchSize,
-    /// The last event that the receiver acknowledged, of a payload that it has only in part.
+    /// The last acknowledged event of a payload that is only partly delivered.
     stored: Option<EventId>,
     pub(super) retry_after: Option<Duration>,
 }
@@ -45,12 +45,12 @@ impl Http {
         }
     }
 
-    /// Sends the first events of `rest`. It also succeeds if fewer are to be tried at once.
+    /// Sends the first events of `rest`. Also returns `Ok` after a failure that calls for a retry with fewer events.
     async fn post(&mut self, origin: &Origin, payload: &Payload, rest: &Events) -> Result<(), String> {
         let events = fitting(rest, self.size.limit());
         let body = array(payload, events);
         let (bytes, first, last) = (body.len(), events[0].0, events[events.len() - 1].0);
-        // Equal only for equal batches, so that a receiver may drop duplicates by it.
+        // The id is equal only for equal batches, so that a receiver can use it to drop duplicates.
         let id = format!("{}-{:x}-{:x}-{}", origin.id(first), last.lsn, last.number, events.len());
         let keys: Vec<&[u8]> = self.keys.iter().map(|key| key.as_slice()).collect();
         let Err(error) = self.endpoint.post(&keys, &id, "application/json", body).await else {
@@ -60,7 +60,7 @@ impl Http {
         };
         self.retry_after = error.retry_after.map(|pause| pause.min(RETRY_AFTER_MAX));
         let (is_too_large, may_be_too_large) = match &error.failure {
-            // Proxies and frameworks also answer so to a body that is too large or too slow.
+            // Proxies and frameworks also return these statuses for a body that is too large or too slow.
             Failure::Status(status) => {
                 (*status == 413, matches!(status.as_u16(), 400 | 408 | 500 | 502 | 504))
             }

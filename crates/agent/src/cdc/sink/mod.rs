@@ -1,4 +1,5 @@
-//! The sinks: an HTTP endpoint, which gets signed batches, and NATS JetStream. No error repeats a path or a credential.
+//! The sinks: an HTTP endpoint, which gets signed batches, and NATS JetStream.
+//! Errors never include a URL's path or a credential.
 
 mod batch_size;
 mod http;
@@ -19,7 +20,7 @@ use self::http::Http;
 use self::nats::Nats;
 use self::nats_servers::Servers;
 
-/// For one request.
+/// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) enum Sink {
@@ -48,7 +49,7 @@ impl Sink {
             let servers = Servers::new(servers, user, password, &given, &identity)?;
             return Ok(Sink::Nats(Box::new(Nats::new(servers))));
         }
-        // The client turns them into basic authentication.
+        // The HTTP client turns the URL's user and password into basic authentication.
         let mut url = Url::parse(&servers[0].url()).map_err(|_| "its URL is not valid")?;
         let _ = (url.set_username(user), url.set_password(password));
         let mut keys = vec![webhook::secret_key(&order.signing_secret).ok_or("it has no signing secret")?];
@@ -69,7 +70,7 @@ impl Sink {
         stored.map_err(|why| Error::retry("SINK", format!("the sink failed: {why}")))
     }
 
-    /// The pause that the last failure asked for, at most 5 minutes.
+    /// The `Retry-After` of the last failure, at most 5 minutes.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         match self {
             Sink::Http(http) => http.retry_after,

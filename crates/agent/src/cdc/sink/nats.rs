@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use super::nats_servers::Servers;
 
 const IN_FLIGHT_MAX: usize = 256;
-/// To store the messages that are in flight.
+/// How long JetStream has to acknowledge the messages that are in flight.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// `max_payload` includes the headers.
+/// Space reserved for headers, which count towards the server's `max_payload`.
 const HEADER_BYTES: usize = 256;
 /// JetStream's error for `Nats-Expected-Last-Msg-Id`.
 const WRONG_LAST_ID: u32 = 10_070;
@@ -35,7 +35,7 @@ struct Session {
     client: Client,
     inbox: String,
     replies: Subscriber,
-    /// Numbers the messages, in the subject of their replies.
+    /// Counts published messages. Each message's number is part of its reply subject.
     published: usize,
     in_flight_max: usize,
 }
@@ -139,7 +139,7 @@ impl Nats {
         let client = self.servers.connect().await?;
         let inbox = client.new_inbox();
         let replies = client.subscribe(format!("{inbox}.*")).await;
-        // A cluster may remember the ID of a message that it rejected, and take the retry for a duplicate.
+        // A cluster may remember the ID of a message that it rejected, and mistake the retry for a duplicate.
         let is_cluster = client.server_info().cluster.is_some();
         Ok(Session {
             replies: replies.map_err(|error| error.to_string())?,

@@ -86,7 +86,7 @@ impl Servers {
         Err(errors.join("; "))
     }
 
-    /// Connects to an address that was checked, and to none that the server advertises.
+    /// Connects only to this server's checked addresses, and never to others that the server advertises.
     async fn connect_to(&self, to: &Destination) -> Result<Client, String> {
         let addresses: Vec<SocketAddr> =
             resolve(&to.host, to.port).await.map_err(|error| error.to_string())?;

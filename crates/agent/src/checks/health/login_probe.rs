@@ -27,8 +27,8 @@ pub(super) struct LoginSuccess {
     pub schema_version: Option<u32>,
 }
 
-/// Whether the tenant has rules of admission and an enabled login. On an external server the list of logins comes from
-/// the catalog, so it lacks one that a failover has lost, and the rules alone decide.
+/// Whether the tenant has admission rules and an enabled login. On an external server only the rules count: its list
+/// of logins comes from the catalog, and so lacks a login that a failover has lost.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);

@@ -3,11 +3,11 @@
 //! ```text
 //! each round: load of all databases ─► a few login probes ─► a few size measurements ─► reported to the registry
 //! ```
-//! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles, database
-//! or the server's configuration have changed, after a failure, and once per `login_every` in any case.
+//! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles,
+//! database or the server's configuration have changed, after a failure, and once per `login_every` in any case.
 //!
-//! Beyond a thousand tenants, only the load query grows with their number. Tenants whose probe failed go first, in up
-//! to half of a round. A tenant's code never runs with more privileges than its own.
+//! Beyond a thousand tenants, only the load query gets more expensive with their number. Tenants whose last probe
+//! failed go first, and take up to half of a round. A tenant's code never runs with more privileges than its own.
 
 mod login_probe;
 mod password_cache;
@@ -44,10 +44,10 @@ const CONCURRENCY: usize = 4;
 /// A probe's result stays valid for three passes over all tenants, plus this margin.
 const VALIDITY_MARGIN: Duration = Duration::from_secs(60);
 
-/// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
+/// At least one tenant is probed this often, to find faults that affect all tenants, such as an expired certificate.
 const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
 
-/// Clients reconnect first.
+/// The delay before the first round after a promotion, so that clients can reconnect first.
 const AFTER_PROMOTION: Duration = Duration::from_secs(1);
 
 /// How often rounds run, and how much each checks.
@@ -85,11 +85,11 @@ impl HealthPlan {
 pub struct DatabaseHealth {
     /// When the last login probe ended.
     pub tried: Option<Instant>,
-    /// When a login last succeeded, or a round last saw that nothing had changed since.
+    /// When a login last succeeded, or a later round found that nothing had changed since that login.
     last_success: Option<Instant>,
     /// What a login depends on, as of this round.
     login_state: String,
-    /// The same as of the last successful login. Unset when another probe is due.
+    /// `login_state` as of the last successful login. Unset when another probe is due.
     verified_state: Option<String>,
     /// Whether the size and row counts are recent enough.
     is_measured: bool,
@@ -98,7 +98,7 @@ pub struct DatabaseHealth {
     failures: u32,
     /// When the last probe began, even if it gave no result.
     begun: Option<Instant>,
-    /// Without the times that only the registry knows.
+    /// The measurements, except for timestamps that the registry adds.
     pub stats: DatabaseMeasurements,
 }
 
@@ -194,7 +194,7 @@ impl HealthChecker {
         self.rejections.lock().note_set_again(tenant);
     }
 
-    /// How long a probe's result stays valid. An older one is of a tenant that is no longer probed.
+    /// How long a probe's result stays valid. An older result means that the tenant is no longer being probed.
     pub fn valid_for(&self) -> Duration {
         self.plan.valid_for(self.results.lock().len(), *self.took.lock())
     }
@@ -282,14 +282,13 @@ impl HealthChecker {
                 health.note(verdict.map_err(|error| login_probe::cause(&error)));
             }
         }
-        // The catalogs do not show this fault, so it may affect every tenant.
+        // No catalog change explains this failure, so it may affect every tenant. Probe them all again.
         if is_unexplained {
             results.values_mut().for_each(|health| health.verified_state = None);
         }
     }
 
-    /// Forgets the schema version of each tenant that a step has touched since then. It may be outdated or half
-    /// migrated.
+    /// Forgets the schema version of each tenant that a step has touched since `since`, because it may be outdated.
     fn forget_versions(&self, since: Instant) {
         let touched = self.tenants.touched_since(since);
         let mut results = self.results.lock();
@@ -374,11 +373,11 @@ mod tests {
         assert_eq!(valid_for(0, 0), 90);
         assert_eq!(valid_for(64, 3), 90);
         assert_eq!(valid_for(1_000, 3), 3 * 120 + 60);
-        assert_eq!(valid_for(1_000, 48), 3 * 12 * 48 + 60, "rounds are slow when many are not reached");
+        assert_eq!(valid_for(1_000, 48), 3 * 12 * 48 + 60, "slow rounds lengthen the validity");
     }
 
     #[test]
-    fn two_failures_make_a_verdict_and_one_success_clears_it() {
+    fn two_failures_mark_a_tenant_down_and_one_success_clears_that() {
         let mut health = DatabaseHealth::default();
         let failure = || Err((Cause::TurnedAway, "28P01".to_owned()));
         let success =
@@ -389,8 +388,11 @@ mod tests {
         assert_eq!((health.verdict.clone(), health.stats.tried_ms), (Some(Ok(Some(6))), Some(12)));
         let proved = health.proved();
         health.note(failure());
-        assert_eq!(health.verdict, Some(Ok(Some(6))), "one failure is no verdict");
-        assert!(health.tried > proved && health.proved() == proved, "and does not confirm the old one");
+        assert_eq!(health.verdict, Some(Ok(Some(6))), "one failure must not change the verdict");
+        assert!(
+            health.tried > proved && health.proved() == proved,
+            "a failure must not renew the old verdict"
+        );
         health.note(failure());
         assert_eq!(health.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
         assert_eq!(health.stats.tried_ms, None);

@@ -141,7 +141,7 @@ mod tests {
         // After a successful login, the next rejection fetches at once.
         passwords.note_accepted(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);
-        // So does a new credential version.
+        // A new credential version also causes a fetch at once.
         *registry.version.lock() += 1;
         assert_eq!(refused(86_460, 86_520).await, 31);
         assert_eq!(refused(86_520, 86_530).await, 32, "the pauses are short again");

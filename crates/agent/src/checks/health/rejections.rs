@@ -1,6 +1,7 @@
 //! Distinguishes a login that the provider's failover has lost from one that was changed on the running server.
 //!
-//! An asynchronous replica may lack the last rotation. Its login is then rejected at the first probe after the failover.
+//! An asynchronous replica may lack the last rotation. The tenant's login is then rejected at the first probe after
+//! the failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ pub enum BrokenLogin {
 /// What the login probes of this agent process have seen.
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    /// The server's count of starts at each tenant's last probe, and the rejections in a row until then.
+    /// For each tenant, the server's start count at its last probe, and its consecutive rejections so far.
     last: BTreeMap<TenantId, (u32, u32)>,
     broken: BTreeMap<TenantId, BrokenLogin>,
 }
@@ -39,8 +40,9 @@ impl Rejections {
         self.broken.remove(tenant);
     }
 
-    /// A login that was disabled before the restart stays so: an operator may be keeping an intruder out. A single
-    /// earlier rejection does not count, since a probe may meet the new server before the agent has noticed it.
+    /// Records a rejection. A login that was already rejected before the restart does not count as lost: an operator
+    /// may have disabled it. One earlier rejection is ignored, since a probe can reach the new server before the agent
+    /// notices the restart.
     pub(super) fn note_rejected(&mut self, tenant: &TenantId, starts: u32, why: Rejection) {
         let last = self.last.get(tenant).copied();
         let is_lost = match last {
@@ -59,7 +61,7 @@ impl Rejections {
         }
     }
 
-    /// The logins that are rejected, and that nothing has set again since.
+    /// The logins that are rejected and have not been set again since.
     pub(super) fn broken(&self) -> &BTreeMap<TenantId, BrokenLogin> {
         &self.broken
     }

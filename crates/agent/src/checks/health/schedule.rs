@@ -46,8 +46,8 @@ impl PeriodicSchedule {
 }
 
 impl HealthSchedule {
-    /// Chooses `many` of the candidates. Up to half are recent failures. At least `least` others are chosen in addition
-    /// to those, even if that exceeds `many`.
+    /// Chooses `many` of the candidates, up to half of them recent failures. It always chooses at least `least` other
+    /// tenants, even if the total then exceeds `many`.
     pub(super) fn tries(
         &mut self,
         results: &BTreeMap<TenantId, DatabaseHealth>,
@@ -64,7 +64,7 @@ impl HealthSchedule {
 }
 
 /// The failing tenants to probe again. Unconfirmed failures come first, since they are not reported until confirmed.
-/// Then the longest wait decides.
+/// The rest are ordered by how long they have waited.
 fn recent_failures(
     results: &BTreeMap<TenantId, DatabaseHealth>,
     candidates: &BTreeSet<TenantId>,
@@ -131,9 +131,9 @@ mod tests {
             let before = fixture.unconfirmed();
             let mut tried = fixture.round(|_| true);
             tried.extend(fixture.round(|_| true));
-            assert!(before.is_subset(&tried), "its second try is within two rounds");
+            assert!(before.is_subset(&tried), "a failure must be retried within two rounds");
             rounds += 2;
-            assert!(rounds <= 22, "a round brings five new ones and five second tries");
+            assert!(rounds <= 22, "each round has five first probes and five retries");
         }
         // Afterwards the probes still rotate through all tenants.
         let mut tried = BTreeSet::new();

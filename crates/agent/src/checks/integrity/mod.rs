@@ -55,8 +55,8 @@ pub struct IntegrityPlan {
 pub struct IntegrityChecker(Option<Checker>);
 
 impl IntegrityChecker {
-    /// Starts the tasks, which run as long as the agent does. An external server's files are out of reach, so nothing
-    /// is reported of it, and the registry shows its databases as not checked.
+    /// Starts the tasks, which run as long as the agent does. An external server's files are out of reach, so for it
+    /// nothing is reported, and the registry shows its databases as not checked.
     pub fn start(
         hosting: impl Into<Hosting>,
         api: Api,
@@ -179,7 +179,7 @@ impl Checker {
     }
 }
 
-/// What is checked by name, and the names of the other databases.
+/// Returns the tenants' databases and [`SERVER`] by name, and the names of all other databases by identity.
 async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
     let rows: Vec<(String, i64, Option<i64>, bool)> =
         sqlx::query_as(FAILURES).fetch_all(host.server()).await?;

@@ -1,4 +1,5 @@
-//! What is known about each database, and which one to check next. Times are milliseconds since the Unix epoch.
+//! Keeps each database's integrity results, and picks the next one to check.
+//! Times are milliseconds since the Unix epoch.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 const FORMAT: u32 = 1;
-/// A new database is still being migrated or loaded.
+/// The delay before a new database's first check, since it is still being migrated or loaded.
 const FIRST_CHECK_MS: u64 = 60_000;
 /// The pause after a failed check. It doubles with each further one, up to the interval.
 const RETRY_MS: u64 = 60_000;
@@ -44,7 +45,7 @@ pub(super) struct Observed {
 pub(super) struct Job {
     pub database: String,
     lane: Lane,
-    /// Later jobs have higher ones.
+    /// Increases with each job.
     serial: u64,
     began: u64,
     identity: Identity,
@@ -58,7 +59,7 @@ pub(super) struct Results {
     databases: BTreeMap<String, Record>,
     #[serde(default)]
     replaced: Vec<Replaced>,
-    /// The file was lost, and the registry has not yet sent the damage that it knows of.
+    /// The results file was lost, and the registry has not yet sent back the damage that it has on record.
     #[serde(default)]
     is_incomplete: bool,
     /// The names of the databases that count as [`SERVER`].
@@ -80,23 +81,23 @@ struct Record {
     checked: Option<u64>,
     has_amcheck: bool,
     damage: Option<String>,
-    /// Only `amcheck` sees this damage, so a standby's check cannot end it.
+    /// Only `amcheck` sees this damage, so a standby's check cannot clear it.
     needs_amcheck: bool,
     last_failure: Option<i64>,
-    /// An urgent check waits. The value is whether a clean result ends the damage.
+    /// Set while an urgent check is pending. The value is whether a clean result clears the damage.
     wanted: Option<bool>,
     error: Option<String>,
     /// Failed checks in a row, and when the last one ended.
     failures: (u32, u64),
     #[serde(skip)]
     is_urgent_running: bool,
-    /// That of the newest job that has finished.
+    /// The serial number of the newest finished job.
     #[serde(skip)]
     serial: u64,
 }
 
-/// A damaged database that a restore has replaced and kept. It accepts no connection, so a check would miss its lost
-/// files and what `amcheck` found.
+/// A damaged database that a restore has replaced and kept. Its damage is remembered, because the database accepts no
+/// connection, and so a new check could not find its missing files or run `amcheck`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Replaced {
     identity: Identity,
@@ -106,7 +107,8 @@ struct Replaced {
 }
 
 impl Results {
-    /// Without a usable file every database is "not checked". If the member `has_data`, its damage must be recalled.
+    /// Loads the results. Without a usable file every database is "not checked", and a member that `has_data` must get
+    /// its known damage back from the registry.
     pub(super) fn load(path: &Path, every: Duration, has_data: bool) -> Results {
         let saved = std::fs::read(path).ok().and_then(|bytes| {
             let saved = serde_json::from_slice::<Results>(&bytes).ok();
@@ -123,12 +125,12 @@ impl Results {
         }
     }
 
-    /// A report would end damage that only the registry still knows of.
+    /// If true, do not report yet: that would clear damage that only the registry still has on record.
     pub(super) fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
 
-    /// After the file was lost, takes over the damage that the registry knows of, by database.
+    /// Restores each database's damage from the registry's record, after the results file was lost.
     pub(super) fn recall(&mut self, known: impl IntoIterator<Item = (String, String)>) {
         if !self.is_incomplete || self.databases.is_empty() {
             return;
@@ -203,7 +205,7 @@ impl Results {
                 has_changed = true;
             }
             let is_clock_set_back = record.checked.unwrap_or(record.first_seen) > now;
-            // A standby's check does not show that its indexes are right.
+            // Check again after a promotion: a standby's check does not verify indexes.
             let is_promoted = seen.can_amcheck && record.checked.is_some() && !record.has_amcheck;
             if is_clock_set_back || is_promoted {
                 (record.checked, record.first_seen) = (None, now);
@@ -213,7 +215,8 @@ impl Results {
                 record.last_failure = seen.last_failure;
                 if record.damage.is_none() {
                     record.damage = Some(FAILED_READ.to_owned());
-                    // This check finds the relation. If it finds none, the disk or the memory still has a fault.
+                    // Request a check to find the relation.
+                    // A clean result does not clear the damage, since the disk or the memory is still faulty.
                     record.wanted.get_or_insert(false);
                     has_changed = true;
                 }
@@ -222,7 +225,7 @@ impl Results {
         self.version += u64::from(has_changed);
     }
 
-    /// An operator has asked for these checks.
+    /// Queues the checks that an operator has requested.
     pub(super) fn request(&mut self, databases: &[String]) {
         for name in databases {
             if let Some(record) = self.databases.get_mut(name) {
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_read_outlasts_restarts_and_ends_with_a_requested_check() {
+    fn a_failed_read_survives_restarts_and_is_cleared_by_a_requested_check() {
         let mut one = Fixture::new();
         one.observe(1, Some(5));
         one.run(Lane::Urgent, 0, clean(true));
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_lost_its_results_ends_only_the_damage_that_it_can_check() {
+    fn a_standby_that_lost_its_results_clears_only_the_damage_that_it_can_check() {
         let on_disk = Outcome { on_disk: ["table a".to_owned()].into(), ..clean(false) };
         for (found, stays) in [(inconsistent(), true), (on_disk, false)] {
             let mut one = Fixture::new();
@@ -445,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promoted_member_is_not_checked_until_amcheck_has_run() {
+    fn a_promoted_member_counts_as_unchecked_until_amcheck_has_run() {
         let mut one = Fixture::new();
         one.run_requested(clean(false));
         let seen = Observed { identity: (1, 7), last_failure: None, can_amcheck: true };
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_amcheck_found_is_not_ended_by_a_check_of_pages_or_by_an_older_check() {
+    fn amcheck_damage_is_not_cleared_by_a_page_check_or_an_older_check() {
         let mut one = Fixture::new();
         let older = one.0.begin(Lane::Scheduled, DAY_MS).unwrap();
         one.run_requested(inconsistent());

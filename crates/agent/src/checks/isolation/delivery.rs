@@ -106,18 +106,18 @@ mod tests {
             assert_eq!(delivery.accepted(), Some(&BTreeSet::from([one(of)])))
         };
         delivery.push(round(1));
-        assert_eq!(delivery.accepted(), None, "it waits for its answer");
+        assert_eq!(delivery.accepted(), None, "the round is not acknowledged yet");
         delivery.acknowledge(1, true);
         is(&delivery, 1);
         delivery.push(round(2));
         delivery.acknowledge(1, true);
-        assert_eq!(delivery.next().unwrap().number, 2, "an old answer once more");
+        assert_eq!(delivery.next().unwrap().number, 2, "a repeated acknowledgement removes no later round");
         delivery.acknowledge(2, false);
         is(&delivery, 1);
         delivery.push(round(3));
         delivery.push(round(4));
         delivery.acknowledge(3, true);
-        assert_eq!(delivery.accepted(), None, "another waits");
+        assert_eq!(delivery.accepted(), None, "round 4 is not acknowledged yet");
         delivery.acknowledge(4, false);
         is(&delivery, 3);
     }
@@ -141,13 +141,21 @@ mod tests {
             (ended, delivery.last_checked().clone())
         };
         let (first, last_checked) = report(1, &[&one], &[], false, true);
-        assert_eq!(last_checked, [(one.clone(), first)].into(), "and into no other");
+        assert_eq!(
+            last_checked,
+            [(one.clone(), first)].into(),
+            "only the inspected database counts as checked"
+        );
         let (_, same) = report(2, &[&one, &two], &[], false, false);
         assert_eq!(same, last_checked, "the round was rejected");
         let (_, same) = report(3, &[&one, &two], &[], true, true);
-        assert_eq!(same, last_checked, "something was left out");
+        assert_eq!(same, last_checked, "the report was truncated");
         let (fourth, next) = report(4, &[&two, &three], &[&three], false, true);
-        assert_eq!(next, [(one, first), (two.clone(), fourth)].into(), "the third was half done");
+        assert_eq!(
+            next,
+            [(one, first), (two.clone(), fourth)].into(),
+            "a step was running on the third tenant"
+        );
         let cut = RoundResult {
             found: vec![ObservedFinding::more(Rule::Object, Some(two.clone()))],
             scope: CheckCoverage { inside: [two.clone()].into(), ..CheckCoverage::default() },

@@ -32,7 +32,7 @@ use crate::unlisted::UnlistedCheck;
 
 /// The most findings of one rule about one tenant. More would crowd out other tenants' findings.
 const ALIKE_MAX: usize = 10;
-/// An operator needs the name of each foreign database, to close or list it.
+/// The higher limit for foreign databases: an operator needs the name of each, to close it or allow it.
 const FOREIGN_DATABASES_MAX: usize = 100;
 
 /// Which tenants this server hosts, and which of them a step is working on.
@@ -55,7 +55,7 @@ pub trait TenantSource: Send + Sync {
         None
     }
 
-    /// The tenants that a step has worked on since then. A check may have seen them half changed.
+    /// The tenants that a step has worked on since that time. A check may have seen them half changed.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
 }
 
@@ -77,9 +77,9 @@ pub struct IsolationPlan {
     /// Databases checked in one round; the others follow in later rounds. With very many tenants a round checks more.
     pub databases: usize,
     pub allowed: AllowedObjects,
-    /// Tenants probed in one round that probes.
+    /// How many tenants a probing round probes.
     pub probes: usize,
-    /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
+    /// The time between probing rounds. Each probe writes about 70 lines to PostgreSQL's log.
     pub probe_every: Duration,
     /// For how long a deleted tenant's leftovers are reported before they are removed. `None`: they stay.
     pub reap_after: Option<Duration>,
@@ -157,7 +157,7 @@ impl IsolationChecker {
         self.state.lock().delivery.next().cloned()
     }
 
-    /// The registry has answered this round and all before it. Unless `accepted`, it has not stored the findings.
+    /// Acknowledges this round and all before it. `accepted`: the registry has stored the findings.
     pub fn acknowledged(&self, number: u64, accepted: bool) {
         self.state.lock().delivery.acknowledge(number, accepted);
         self.news.notify_waiters();
@@ -350,7 +350,7 @@ mod tests {
         let (kept, truncated) = most_severe(many);
         assert!(truncated && kept.len() == OPEN_MAX);
         let (kept, truncated) = most_severe(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
-        assert!(!truncated && kept.len() == 1, "the same thing is found once");
+        assert!(!truncated && kept.len() == 1, "duplicates are merged");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! F15: tries whether an external server accepts connections without TLS, or without a password.
+//! F15: tests whether an external server accepts connections without TLS, or without a password.
 //!
 //! An attempt ends when the server asks for the password, so none is sent.
 
@@ -22,10 +22,11 @@ const WITHOUT_PASSWORD: (&str, &str) = (
     "replace trust with scram-sha-256 in pg_hba.conf; until then any client can log in as any tenant",
 );
 
-/// Remembers when the server last refused every attempt. It logs each refusal, so those are repeated rarely.
+/// Remembers when the server last refused every attempt.
+/// The server logs each refusal, so a passed test is rarely repeated.
 #[derive(Debug, Default)]
 pub(super) struct OpenServerCheck {
-    /// When, and whether a tenant's login was among the attempts.
+    /// When the test last passed, and whether it included a tenant's login.
     passed: Option<(Instant, bool)>,
 }
 
@@ -70,7 +71,8 @@ impl OpenServerCheck {
     }
 }
 
-/// What one response shows to be open. `None`: the server closed the connection, as a proxy does that requires TLS.
+/// The weaknesses that one response reveals.
+/// A `None` response is a closed connection, as from a proxy that requires TLS.
 fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static str, &'static str)>, Error> {
     let inconclusive = |why: &str| Err(Error::retry("INCONCLUSIVE", format!("F15: the server {why}")));
     match (tls, response) {

@@ -1,4 +1,5 @@
-//! Runs the isolation rules that the agent's server allows: all on its own, those of the catalogs on an external one.
+//! Runs the isolation rules: all of them on a server that the agent runs,
+//! and only the catalog rules on an external one.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +46,8 @@ fn has_capability(server: &Server, name: &str) -> bool {
     }
 }
 
-/// The findings that keep one tenant from becoming active: server-wide ones, and its own. The number of other tenants
-/// hardly affects the cost.
+/// The findings that keep one tenant from becoming active: its own, and those about the server. The cost barely
+/// depends on the number of other tenants.
 pub async fn check_tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,

@@ -14,19 +14,20 @@ use crate::external::sessions;
 use crate::records::RecordWriter;
 
 const DATABASES: &str = "SELECT datname::text, oid::bigint FROM pg_database WHERE datname = ANY ($1::name[])";
-/// The comment on a tenant's first login. It is kept apart from the mark of admission, which other steps replace.
+/// Records a lost restore, as the comment on a tenant's first login. It is separate from the admission mark, which
+/// other steps overwrite.
 const RESTORE_LOST: &str = "reeve: the last restore was lost";
 const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
     WHERE rolname ~ '^t_[0-9a-f]{12}_a$' AND oid IN {our_roles} AND oid IN ( \
         SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
 
 impl Admission {
-    /// Only a signed record proves that a tenant has left. A restored registry may merely not know it.
+    /// Supplies the signed records, which alone prove that a tenant has left. A restored registry may simply lack it.
     pub(crate) fn use_records(&self, records: RecordWriter) {
         let _ = self.records.set(records);
     }
 
-    /// Why a tenant that the registry has placed here is not as its operations left it.
+    /// The error for a tenant whose creation or last restore a failover has lost.
     pub(crate) fn loss_of(&self, tenant: &TenantId) -> Option<Error> {
         let mark = self.marks.lock().get(tenant).copied();
         match mark {
@@ -43,7 +44,7 @@ impl Admission {
         }
     }
 
-    /// Fails if a failover has undone the tenant's creation or restore. Its next group would show it as ready.
+    /// Fails if a failover has undone the tenant's creation or restore. After a move it would wrongly appear as ready.
     pub(crate) async fn check_movable(&self, tenant: &TenantId) -> Result<(), Error> {
         self.enforce().await?;
         self.loss_of(tenant).map_or(Ok(()), Err)
@@ -61,7 +62,8 @@ impl Admission {
         self.mark(tenant, Some(Mark::Open)).await.map(drop)
     }
 
-    /// Remembers the tenant's database after a swap, and admits the tenant if the one before was missing or reverted.
+    /// Remembers the swapped-in database, clears any lost restore,
+    /// and applies the tenant's admission to the new database.
     pub(crate) async fn note_swapped(&self, tenant: &TenantId, oid: i64) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.swapped_in.lock().insert(tenant.clone(), oid);
@@ -80,12 +82,13 @@ impl Admission {
         self.swapped_in.lock().remove(tenant);
     }
 
-    /// The next acting agent may swap databases without this one seeing it.
+    /// Call when this agent stops acting, because the next acting agent may swap databases without its knowledge.
     pub(in crate::external) fn forget_swaps(&self) {
         self.swapped_in.lock().clear();
     }
 
-    /// A database that is in service again after its tenant has left would take writes that no client can find.
+    /// Closes the databases of tenants that have moved or were deleted.
+    /// If left open, they would accept writes that are lost.
     pub(super) async fn close_departed(
         &self,
         list: &List,
@@ -113,7 +116,7 @@ impl Admission {
         Ok(())
     }
 
-    /// The tenant stays open: only an operator may take it out of service.
+    /// Detects and records lost restores. The tenant stays open: only an operator may take it out of service.
     pub(super) async fn note_lost_restores(&self, marks: &BTreeMap<TenantId, Mark>) -> Result<(), Error> {
         let lost = self.read_lost_restores().await?;
         let mut expected = self.swapped_in.lock().clone();

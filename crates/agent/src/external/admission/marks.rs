@@ -1,7 +1,7 @@
-//! Records in the server what steps have done to a tenant's admission, where the next acting agent finds it.
+//! Stores on the server whether steps have opened or frozen a tenant, so that the next acting agent can read it.
 //!
-//! The mark is the comment on the tenant's migration role; that of its `_ddl` role holds the database's settings.
-//! The tenant's own logins cannot change it.
+//! The mark is the comment on the tenant's migration role. (The comment on its `_ddl` role holds the database's
+//! settings.) The tenant's own logins cannot change it.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@
 //! | unlisted, and its signed record says that it has moved or was deleted | closed, and no longer marked |
 //! | anything else | left as it is |
 //!
-//! The list may be older than a step. It cannot undo one, because only steps write marks.
+//! The list may be older than the latest step, but it cannot undo that step, because only steps write marks.
 
 mod lost_work;
 mod marks;
@@ -33,7 +33,7 @@ use super::{External, sessions};
 use crate::records::RecordWriter;
 
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
-/// Also without a change of the list, since the provider's administrators can grant and revoke too.
+/// How often the list is enforced even if unchanged, since the provider's administrators can also grant and revoke.
 const ENFORCE_EVERY: Duration = Duration::from_secs(5);
 
 /// Who may connect to the tenants' databases.
@@ -51,7 +51,7 @@ pub(crate) struct Admission {
     kept_closed: Mutex<BTreeSet<TenantId>>,
     /// The tenants whose `CONNECT` could not be changed in the last round.
     failing: Mutex<BTreeSet<TenantId>>,
-    /// Frozen tenants that a round has found open, so that their move fails.
+    /// Frozen tenants that a round has found open. Their move must fail.
     reopened: Mutex<BTreeSet<TenantId>>,
     confirmed: AtomicU64,
     /// The OID of each database that this agent has swapped in, since another agent last acted.
@@ -104,7 +104,7 @@ impl Admission {
         self.confirmed.load(Ordering::SeqCst)
     }
 
-    /// The tenants that may have no session, and whether that holds for all.
+    /// The tenants whose sessions must be ended, and whether the group is fenced, which blocks all tenants.
     pub(super) fn blocked(&self) -> (Vec<String>, bool) {
         let (list, marks) = (self.list(), self.marks.lock());
         let frozen = marks.iter().filter(|(_, mark)| **mark == Mark::Frozen);
@@ -215,7 +215,7 @@ async fn run_rounds(external: &External) {
         if enforced.is_some_and(|(version, _)| version == answer.admission_version) {
             admission.confirmed.store(answer.awaited_revision, Ordering::SeqCst);
         }
-        // In every round: a client may finish logging in long after its privilege was checked.
+        // End sessions in every round: a client may finish logging in long after its privilege was checked.
         let (tenants, is_fenced) = admission.blocked();
         if (is_fenced || !tenants.is_empty())
             && let Err(error) = sessions::end_blocked(external.server(), &tenants, is_fenced, false).await

@@ -13,7 +13,8 @@ use super::marks::{self, Mark};
 use super::{Admission, wanted};
 use crate::external::sessions;
 
-/// The node that sent an order may be ahead of the one that answers for the list.
+/// How long to wait for the list to include a tenant.
+/// The node that sent the order may be ahead of the one with the list.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -46,7 +47,7 @@ impl Admission {
         admission::set(&self.server, tenant, false).await.map(drop)
     }
 
-    /// Afterwards none of the tenant's logins has a session, or can open one.
+    /// Closes the tenant for a move. Afterwards none of its logins has a session, or can open one.
     pub(crate) async fn freeze(&self, tenant: &TenantId) -> StepResult {
         {
             let _changing = self.changing.lock().await;
@@ -60,7 +61,7 @@ impl Admission {
         ))))
     }
 
-    /// Fails if the tenant is not as the freeze left it. The provider may have failed over to a standby that lacked it.
+    /// Fails if the tenant is no longer frozen, as after the provider's failover to a standby that lacked the freeze.
     pub(crate) async fn confirm_freeze(&self, tenant: &TenantId) -> StepResult {
         let _changing = self.changing.lock().await;
         let is_marked = marks::of(&self.server, tenant).await? == Some(Mark::Frozen);
@@ -79,7 +80,8 @@ impl Admission {
         }
     }
 
-    /// The statements that pass the tenant's admission on to a side database. It cannot change while the guard lives.
+    /// The statements that copy the tenant's admission to a side database.
+    /// Admission cannot change while the guard is held.
     pub(crate) async fn hand_over(
         &self,
         tenant: &TenantId,
@@ -91,7 +93,7 @@ impl Admission {
         Ok((changing, statements))
     }
 
-    /// Returns the mark that it replaces.
+    /// Sets the mark, and returns the previous one.
     pub(super) async fn mark(&self, tenant: &TenantId, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
         let before = marks::of(&self.server, tenant).await?;
         if before != mark {

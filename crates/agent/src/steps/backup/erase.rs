@@ -25,7 +25,7 @@ pub(crate) async fn from_store(
     let mut count = 0;
     for id in ids {
         let folder = format!("tenants/{id}");
-        // First, so that what an interruption leaves cannot be decrypted.
+        // Delete the key first, so that whatever an interruption leaves cannot be decrypted.
         store.delete(&format!("{folder}/key")).await?;
         for name in folders(&store, &folder).await? {
             delete_folder(&store, &format!("{folder}/{name}")).await?;

@@ -42,7 +42,7 @@ pub(super) async fn find(
     let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
     let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
-    // The source may have got its search_path only after the files had run. They then used other schemas.
+    // Try again without `search_path`: the source may have set it only after its files had run, in other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
         let other = build(context, &tenant, &imported).await;

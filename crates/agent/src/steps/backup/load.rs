@@ -30,7 +30,7 @@ use crate::steps::{Context, backup};
 use crate::stores::access;
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// Of a list in the last line of the proof, which the CLI shows and an operation cuts at 400 bytes.
+/// The limit for a list in the proof's last line. The CLI shows that line, and an operation truncates it at 400 bytes.
 const SUMMARY_BYTES_MAX: usize = 250;
 
 /// Whether a session in the database `$1` is running a statement, and not sleeping or waiting for a lock or its client.
@@ -51,7 +51,7 @@ pub(super) async fn load(services: &Services, context: &Context<'_>, order: &Loa
     }
     Err(match (&order.source, error.code()) {
         (_, "53100") => Error::permanent("NO_SPACE", error),
-        // The client sends it only once.
+        // An upload cannot be retried, because the client sends it only once.
         (Some(Source::Upload(_)), _) => error.for_good(),
         _ => error,
     })
@@ -90,7 +90,8 @@ async fn load_into(
         upload_channel: upload_channel.as_deref(),
         catalog_edits: context.hosting.own().map(|_| &catalog_edits::FOR_RESTORE),
         order,
-        // The backup's own rows of generated columns and materialized views are computed from unmasked values.
+        // When masking, ignore the backup's rows of generated columns and materialized views:
+        // they come from unmasked values.
         row_sets: recorded.filter(|_| masker.is_none()).map_or(&[], |recorded| &recorded.rows),
         accepts_differences: order.accept_differences,
     };
@@ -148,7 +149,7 @@ async fn prepare_for_use(
         }
         return privileges::grant(session, &setup).await;
     }
-    // A table that is missing may be the migration history, and is the better reason.
+    // Check the differences first: if the migration history table is missing, that is the more useful error.
     differences.check(order.accept_differences)?;
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
@@ -169,8 +170,8 @@ async fn prepare_for_use(
     }
 }
 
-/// Reports the database's versions by the numbers of the tenant's channel, which may have changed since a backup. A
-/// restore does not depend on the channel, so a ledger that does not fit it stays as it is.
+/// Renumbers the database's versions to match the tenant's channel, which may have changed since the backup. A
+/// ledger that does not fit the channel is left unchanged, because a restore must not depend on the channel.
 async fn find_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -251,7 +252,7 @@ async fn open_source(
     }
 }
 
-/// Counts PostgreSQL's work as progress, and returns if the disk is about to fill.
+/// Reports PostgreSQL's activity as progress, and returns an error once the disk is nearly full.
 async fn watch(context: &Context<'_>, side: &SideDatabase<'_>) -> Error {
     let data_dir = context.hosting.own().map(|host| &host.settings().data_dir);
     let folders = Vec::from_iter(data_dir.into_iter().flat_map(|dir| [dir.clone(), dir.join("pg_wal")]));

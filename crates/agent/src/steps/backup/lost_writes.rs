@@ -1,4 +1,5 @@
-//! The step `compare_backup`: lists how a tenant's database differs from a backup, and so what going back to it loses.
+//! The step `compare_backup`: lists how a tenant's database differs from a backup,
+//! to show what restoring it would lose.
 
 use reeve_database::backup::differences::{self, Differences};
 use reeve_database::backup::{compare, contents};

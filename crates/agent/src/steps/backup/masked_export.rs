@@ -1,6 +1,7 @@
-//! Sends a masked dump, or a draft or a check of rules, to the client of an export.
+//! Sends an export's client a masked dump, a draft of masking rules, or the result of checking rules.
 //!
-//! The dump is rewritten on its way from `pg_dump`: the same table of contents, and masked blocks compressed with gzip.
+//! The dump is rewritten as it streams from `pg_dump`.
+//! It keeps its table of contents; its data blocks are masked and gzipped.
 
 use std::io::Write;
 
@@ -29,7 +30,7 @@ const LISTED_MAX: usize = 60;
 /// `-B` leaves out large objects. A masked row may belong in another partition than its original.
 const ARGS: [&str; 5] = ["--no-privileges", QUOTE_ALL, "--compress=0", "-B", "--load-via-partition-root"];
 
-/// The client receives only once, so every failure is final.
+/// Sends the masked dump. The client cannot receive it twice, so every failure is permanent.
 pub(super) async fn dump(services: &Services, context: &Context<'_>, order: &MaskedExport) -> StepResult {
     let warnings = transfer::left_to_do(context).await?;
     let proof = send_dump(services, context, order).await;
@@ -46,7 +47,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     let masker = backup::masker(services, order.masking.as_ref()).await?;
     let mut session = dump_session(hosting.server(), database).await?;
     let (pg_dump, stdout) = dump::start(hosting.server(), database, &ARGS)?;
-    // The bytes that were read until the table of contents ended.
+    // Collects the bytes that are read up to the end of the table of contents.
     let start = Mutex::new(Some(Vec::new()));
     let chunks = chunks(stdout)
         .inspect_ok(|chunk| start.lock().iter_mut().for_each(|start| start.extend_from_slice(chunk)))
@@ -92,7 +93,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     Ok(Proof { lines, schema: None, result: None })
 }
 
-/// The CLI knows these lines by their first two words.
+/// A proof line for unchecked constraints. The CLI recognizes it by its first two words.
 fn not_checked(column: &str) -> String {
     format!("not checked: the constraints on {}", column.replace(char::is_control, "?"))
 }
@@ -108,7 +109,7 @@ async fn send_block(
     let mut gzip = ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
     let (mut data, mut has_more) = (Vec::new(), true);
     while has_more {
-        // Doubling keeps a very long row from being searched for its end again and again.
+        // Double the read size, so that a very long row is not rescanned for its end after every small read.
         let wanted = PIECE_BYTES.max(2 * data.len());
         has_more = archive.read(&mut data, wanted).await?;
         if !has_more {
@@ -133,7 +134,8 @@ async fn send_block(
     Ok(())
 }
 
-/// The header and the table of contents, from their bytes in `start` and the entries before and after the plan.
+/// Builds the header and the table of contents. `start` has their original bytes; `before` and `after` are the entries
+/// before and after the masking plan was applied.
 fn contents(start: &[u8], before: &[Entry], after: &[Entry]) -> Result<Vec<u8>, Error> {
     let first = before.first().ok_or_else(|| archive::unreadable("it is empty"))?;
     let kept = || before.iter().zip(after).filter(|(entry, _)| !is_left_out(entry));

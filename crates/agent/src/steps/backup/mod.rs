@@ -80,7 +80,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }
 }
 
-/// The executor has stopped the forward attempt by now.
+/// Undoes the step. The executor has already stopped the forward attempt.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,
@@ -114,7 +114,7 @@ async fn delete(services: &Services, context: &Context<'_>, order: &DeleteBackup
         copies.extend(copy.map(|copy| (copy, backup)));
         context.progress.advance(1);
     }
-    // Last, so that a copy that is down does not keep the first store from being freed.
+    // Delete from the copies last, so that an unreachable copy does not block freeing space in the first store.
     for (copy, backup) in copies {
         let deleted = delete_from(&copy, backup).await;
         deleted.map_err(|error| error.of(format!("in store {}", copy.name)))?;
@@ -145,7 +145,7 @@ async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
     Ok(Outcome::Done(Proof::of(lines.join("; "))))
 }
 
-/// Rules with the caller's key, or with a random one.
+/// Builds a masker from the rules, with the caller's key or else a random one.
 async fn masker(services: &Services, masking: Option<&v1::Masking>) -> Result<Masker, Error> {
     let Some(v1::Masking { rules: Some(rules), key_of }) = masking else {
         return Err(bad_order("it has no masking rules"));

@@ -81,9 +81,10 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     ))))
 }
 
-/// Ends the sessions in both databases. A monitoring tool that visits every database may have one in the incoming one.
+/// Ends the sessions in both databases.
+/// A monitoring tool that visits every database may be connected to the incoming one.
 ///
-/// The tenant's sessions are found by the outgoing database's OID, so that none is ended that has reached the new database.
+/// Sessions are selected by the outgoing database's OID, so that those which have reached the new database are spared.
 async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &str) -> Infallible {
     let (hosting, logins) = (context.hosting, closing::logins_of(&context.tenant.id));
     let query = format!(
@@ -91,7 +92,7 @@ async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &s
          WHERE (datid::bigint = $1 OR datname = $2 AND usename !~ $3) AND {MAY_END}"
     );
     loop {
-        // If sessions stay, the rename fails and says so.
+        // Ignore a failure: if sessions remain, the rename fails and reports that.
         let _ = sqlx::query(hosting.server().fill(&query))
             .bind(outgoing)
             .bind(incoming)

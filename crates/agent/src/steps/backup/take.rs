@@ -27,12 +27,12 @@ use crate::unlisted;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
-/// For deleting what a failed attempt wrote. The store may be why it failed.
+/// The timeout for deleting what a failed attempt wrote, since the store itself may be what failed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often one attempt starts its dump, while tables are locked just then.
+/// How many times one attempt starts its dump if it finds a table locked.
 const STARTS_MAX: u32 = 10;
 
-/// Where one attempt reads from, and what it calls the result.
+/// One attempt at a backup: its source, and the details to record with the result.
 struct Attempt<'a> {
     context: &'a Context<'a>,
     order: &'a TakeBackup,
@@ -70,7 +70,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
-                // Also a server that is down is not waited for, because the primary can take over.
+                // On a standby, do not even wait for a server that is down: the primary can take the backup instead.
                 (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
                 (None, false) => (attempt.run().await?, "the primary"),
             }
@@ -91,7 +91,8 @@ fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
     (!order.slot.is_empty()).then(source)
 }
 
-/// An earlier attempt may have committed the manifest, and a slot that was created since lacks the changes in between.
+/// Checks that the slot continues from the backup. If an earlier attempt committed the manifest and the slot was
+/// recreated since, the changes in between are missing.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
     let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;
@@ -124,7 +125,7 @@ impl Attempt<'_> {
                 Ok(manifest) => return Ok(self.repository.commit(id, &manifest).await?),
                 Err(error) => error,
             };
-            // They may be what fills the store. Whatever stays is deleted with the backup.
+            // Delete the written parts, which may be what fills the store. Any that remain are deleted with the backup.
             let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.repository.discard(id, &parts)).await;
             starts += 1;
             if error.code() != dump::TABLE_LOCKED || starts == STARTS_MAX {
@@ -152,7 +153,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// With a slot, it also returns where that begins.
+    /// Opens the snapshot. For an online move, also returns the LSN at which its slot begins.
     async fn open_snapshot(&self) -> Result<(Snapshot, Option<u64>), Error> {
         let database = &self.backup.tenant_id;
         let Some(source) = moved_source(self.context, self.order) else {
@@ -181,7 +182,8 @@ impl Attempt<'_> {
         let mut warnings = self.warnings.clone();
         for table in shortened::in_snapshot(&mut snapshot).await? {
             let why = format!("table {table} has lost pages, and their rows");
-            // Nothing can be repaired on a scratch server, and the other tables may be what is needed.
+            // A point-in-time restore only warns: a scratch server cannot be repaired,
+            // and the other tables may suffice.
             if !self.is_point_in_time {
                 return Err(Error::permanent("DUMP_FAILED", format!("{why}; run `reeve integrity check`")));
             }

@@ -40,7 +40,7 @@ const HANDSHAKES_MAX: usize = 32;
 /// A fixed port serves one waiting transfer at a time.
 static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// The step `export_database`. The client receives only once, so every failure is final.
+/// The step `export_database`. The client cannot receive the dump twice, so every failure is permanent.
 pub(super) async fn export(services: &Services, context: &Context<'_>, order: &Transfer) -> StepResult {
     let warnings = left_to_do(context).await?;
     let bytes = send(services, context, order).await.map_err(Error::for_good)?;
@@ -113,7 +113,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Tells the client that it has everything. Returns how many bytes that is.
+    /// Sends the end marker, and returns the total number of bytes sent.
     pub(super) async fn finish(mut self) -> Result<u64, Error> {
         self.client.write_u32(0).await.map_err(cut)?;
         self.client.shutdown().await.map_err(cut)?;
@@ -230,7 +230,7 @@ fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, PrivateKeyDer::from_pem_file(&files.key)?)?;
-    // A client that only sends would never read them, and closing its socket would then reset the connection.
+    // Send no session tickets. An uploading client never reads them, so closing its socket would reset the connection.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config).into())
 }

@@ -21,7 +21,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// The same for an import, whose client connects through the agent. A copy that has a position keeps it.
+/// Creates the login for an import, whose client connects through the agent. An existing position of the copy is kept.
 pub(crate) async fn create_login(
     context: &Context<'_>,
     database: &str,

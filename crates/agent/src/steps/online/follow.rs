@@ -2,7 +2,7 @@
 //! the copy.
 //!
 //! An attempt that is cancelled may leave the source closed. The next attempt or the undo reopens it. An attempt first
-//! asks the registry whether it is the open one, so that a late order cannot reopen a source that has been switched.
+//! checks with the registry that it is the current one, so that a late order cannot reopen the source after the switch.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof { lines, ..Proof::default() }))
 }
 
-/// The executor has stopped the forward attempt by now.
+/// Undoes the step. The executor has already stopped the forward attempt.
 pub(in crate::steps) async fn undo(context: &Context<'_>) -> StepResult {
     context.hosting.reopen_after_move(&context.tenant.id).await?;
     Ok(Outcome::Done(Proof::of("the source is not closed for the move")))
@@ -84,7 +84,7 @@ async fn follow_target(
     loop {
         switch.reopen().await?;
         switch.hold(false).await?;
-        // On a shared server it has a CONNECT of its own. No migration runs during a move.
+        // Disable the migration role, which has its own CONNECT on a shared server. No migration runs during a move.
         migrator::disable(server, tenant).await?;
         let password = password::read(context, &order.name)?;
         let (target, options) = reach(context, registry, tls, &password).await?;
@@ -125,7 +125,8 @@ async fn reach(
                     let _ = session.close().await;
                     return Ok((target, options));
                 }
-                // An endpoint that answers says more than one in another network.
+                // Keep a refusal from an endpoint that answered:
+                // it is more useful than an error from an unreachable one.
                 Err(_) if error.is_permanent() => {}
                 Err(refused) => {
                     error = refused.of(format!("the target at {}:{}", endpoint.host, endpoint.port));
@@ -164,13 +165,13 @@ fn options(target: &MoveTarget, endpoint: &Endpoint, tls: &TlsFiles) -> Result<P
 /// One attempt's calls of `SyncMove`.
 struct Registry<'a> {
     api: &'a Api,
-    /// Locked during a call, so that an earlier one cannot end the hold that a later one has begun.
+    /// Locked during a call, so that an earlier call cannot release the client hold that a later one has requested.
     request: Mutex<SyncMoveRequest>,
     latest: watch::Sender<Result<SyncMoveResponse, Error>>,
 }
 
 impl Registry<'_> {
-    /// With `hold`, this call and the later ones ask for that.
+    /// Calls `SyncMove`. `Some(hold)` sets whether this and later calls ask the registry to hold the tenant's clients.
     async fn sync(&self, hold: Option<bool>) -> Result<SyncMoveResponse, Error> {
         let mut request = self.request.lock().await;
         request.hold = hold.unwrap_or(request.hold);
@@ -195,7 +196,7 @@ impl Registry<'_> {
         }
     }
 
-    /// `None`: the last call got no answer. Fails if the attempt is not the open one.
+    /// The latest response. `None`: the last call got none. Fails if the registry has ended this attempt.
     fn latest(&self) -> Result<Option<SyncMoveResponse>, Error> {
         match self.latest.borrow().clone() {
             Err(error) if error.code() == SUPERSEDED => Err(error),
@@ -203,7 +204,7 @@ impl Registry<'_> {
         }
     }
 
-    /// A target that has no primary for a moment has not changed.
+    /// Waits until the target changes. A target that briefly has no primary does not count as changed.
     async fn target_changes(&self, known: &MoveTarget) {
         let has_changed = |answer: &Result<SyncMoveResponse, Error>| {
             let target = answer.as_ref().ok().and_then(|answer| answer.target.as_ref());
@@ -237,7 +238,8 @@ impl Switch for MoveSwitch<'_> {
         })
     }
 
-    /// Without an answer there is no hold, or the next call ends it.
+    /// Requests or releases the hold on clients.
+    /// Returns false without a response; the next call releases any such hold.
     async fn hold(&mut self, is_on: bool) -> Result<bool, Error> {
         if is_on {
             failpoint::at(STEP, false, Failpoint::BeforeHold).await;
@@ -261,6 +263,6 @@ impl Switch for MoveSwitch<'_> {
         format!("usename ~ {}", literal(&closing::logins_of(&self.context.tenant.id)))
     }
 
-    /// Heartbeats carry the step's own progress.
+    /// Does nothing, because heartbeats already carry the step's progress.
     fn report(&mut self, _progress: &MoveProgress) {}
 }

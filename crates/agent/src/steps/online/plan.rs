@@ -26,7 +26,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     if let Some(external) = context.hosting.external() {
         external.admission().check_movable(&context.tenant.id).await?;
     }
-    // Nothing has a name yet.
+    // The move's slot and publication have no name yet.
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
     loadable::check(&source, order).await?;
     if order.offline {

@@ -14,7 +14,7 @@ use crate::steps::Context;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let source = source(context)?;
-    // A tenant has one move at a time, so these have ended.
+    // A tenant has one move at a time, so any other publication is left from an earlier move.
     for name in publication::leftovers(&source).await? {
         publication::remove(&source.named(&name)).await?;
     }
@@ -28,7 +28,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// A long transaction of the tenant must not hold up the rollback. The agent finishes the work once the move has ended.
+/// Undoes the step without waiting for a tenant's long transaction. The agent removes the rest once the move has ended.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match unpublish(context).await {
         Err(error) if error.code() == TABLE_LOCKED => {

@@ -21,7 +21,7 @@ use tracing::warn;
 use self::ring::Ring;
 use crate::hosting::Hosting;
 
-/// An agent that stops loses the samples of this long at most.
+/// How often the history is saved, and so the most that is lost when the agent stops.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 
 /// A cloneable handle.
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_tenant_leaves_every_file_also_after_a_failed_save() {
+    fn a_deleted_tenant_is_removed_from_every_file_even_after_a_failed_save() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("history");
         let history = filled(&folder);

@@ -7,7 +7,7 @@ use reeve_domain::group::usage::Load;
 use reeve_domain::monitoring::history::{INTERVALS, Point, interval_of, window};
 use reeve_domain::{Stamp, TenantId};
 
-/// Whose points they are. `None`: all tenants of the member together.
+/// The tenant that a series describes. `None`: all tenants of the member together.
 pub(super) type Subject = Option<TenantId>;
 /// All points of one interval.
 pub(super) type Interval = Vec<(Subject, Point)>;
@@ -21,7 +21,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Adds a sample. A rate needs two samples of the same database, so what `before` lacks is left out.
+    /// Adds a sample. A rate needs two samples of the same database, so databases that `before` lacks are left out.
     pub(super) fn record(
         &mut self,
         at: Stamp,
@@ -56,7 +56,7 @@ impl Ring {
         }
     }
 
-    /// The caller must fill a point that this has added.
+    /// Finds or inserts the point for an interval. The caller must fill in a newly inserted one.
     fn point(&mut self, subject: Subject, interval: u64) -> &mut Point {
         let points = self.series.entry(subject).or_default();
         let index = points.binary_search_by_key(&interval, Point::interval).unwrap_or_else(|index| {
@@ -68,7 +68,7 @@ impl Ring {
         &mut points[index]
     }
 
-    /// Removes what is older than 24 hours, or that far in the future after the clock was set back.
+    /// Removes points that are older than 24 hours, or more than 24 hours in the future because the clock was set back.
     pub(super) fn expire(&mut self, now: Stamp) {
         let is_kept = |point: &Point| point.interval().abs_diff(interval_of(now)) < INTERVALS;
         self.series.retain(|_, points| {

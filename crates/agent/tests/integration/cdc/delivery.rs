@@ -1,4 +1,4 @@
-//! When changes are sent, and what failures of the sink, the agent and the slot do.
+//! When changes are sent, and how a stream handles failures of the sink, the agent and the slot.
 
 use reeve_local::consumer::Behaviour;
 use reeve_proto::v1::StreamState;
@@ -13,7 +13,7 @@ const SCHEMA: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text);
 async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     let mut rig = Rig::new(SCHEMA).await;
 
-    // The table is larger than all buffers, so the snapshot waits for the sink with its lock.
+    // The table is larger than all buffers, so the snapshot holds its lock while it waits for the sink.
     rig.consumer.set(Behaviour::Refuse);
     rig.until_error(StreamState::Failing, "503").await;
     rig.sql("SET lock_timeout = '25s'; ALTER TABLE visits ADD ward int DEFAULT 1").await;
@@ -25,7 +25,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     let time = headers["webhook-timestamp"].parse().unwrap();
     assert_eq!(headers["webhook-signature"], sign(SIGNING_KEY, &headers["webhook-id"], time, &body));
 
-    // Neither the end of a transaction nor its first batches leave early.
+    // No batch of a transaction is sent before the standbys have its commit.
     rig.is_replicating = false;
     let before = rig.end_of_wal().await;
     rig.sql("UPDATE visits SET ward = 2 WHERE id <= 1500").await;
@@ -33,7 +33,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     assert!(report.position <= before && report.lag_bytes > 0, "{report:?}");
     assert_eq!(rig.replica().events.len(), replica.events.len());
 
-    // The sink stores a batch without saying so, and the agent dies.
+    // The sink stores a batch without acknowledging it, and the agent dies.
     rig.consumer.set(Behaviour::StoreAndCrash);
     rig.is_replicating = true;
     rig.until_error(StreamState::Failing, "the sink failed").await;
@@ -44,7 +44,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     let replica = rig.converge("a redelivery").await;
     assert!(replica.duplicates > 0 && replica.announced("gap").is_empty());
 
-    // Only another database writes.
+    // The slot advances even when only another database writes.
     let neighbour = ["CREATE TABLE public.other AS SELECT generate_series(1, 1000)".to_owned()];
     rig.bench.host.server().in_one_transaction("postgres", &neighbour).await.unwrap();
     let end = rig.end_of_wal().await;
@@ -54,7 +54,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     }
     assert_eq!(rig.replica().events.len(), replica.events.len());
 
-    // A lost session is no gap, and a lost slot is one.
+    // Losing the session causes no gap, but losing the slot does.
     rig.number("SELECT count(pg_terminate_backend(active_pid, 60000)) FROM pg_replication_slots").await;
     rig.sql("DELETE FROM visits WHERE id > 10").await;
     assert!(rig.converge("a new session").await.announced("gap").is_empty());

@@ -33,7 +33,7 @@ struct Rig {
     /// The standbys have all WAL.
     is_replicating: bool,
     consumer: Consumer,
-    /// As the role that runs migrations.
+    /// A session of the role that runs migrations.
     session: PgConnection,
     tenant: TestTenant,
     bench: TestInstance,
@@ -78,7 +78,7 @@ impl Rig {
         done.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
-    /// As the superuser, in the database `postgres`.
+    /// Queries one number as the superuser, in the database `postgres`.
     async fn number(&self, sql: &str) -> u64 {
         let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT ({sql})::bigint")));
         let number: i64 = query.fetch_one(self.bench.host.server()).await.unwrap();
@@ -154,7 +154,8 @@ impl Rig {
         replica
     }
 
-    /// Only for columns whose JSON is PostgreSQL's. Columns named `derived` are generated.
+    /// Compares the replica with the database. Column values must match PostgreSQL's own JSON.
+    /// Columns named `derived` are generated.
     async fn compare(&self, replica: &Replica, what: &str) {
         assert!(
             replica.is_complete && replica.outdated.is_empty() && replica.errors.is_empty(),
@@ -188,7 +189,7 @@ impl Rig {
         self.bench.host.server().control(&self.order.tenant_id).await.unwrap()
     }
 
-    /// As after a crash of the agent.
+    /// Discards the agent's state, as a crash does.
     fn restart_agent(&mut self) {
         self.runner = runner(&self.bench.host);
     }

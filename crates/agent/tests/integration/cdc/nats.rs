@@ -74,13 +74,13 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
     api(&client, "CREATE", stream(2_000)).await;
     rig.catch_up().await;
 
-    // The stream would accept the events after the large one.
+    // Event 50 is too large. The later ones would fit, but must not be stored before it.
     rig.sql("UPDATE visits SET note = repeat('x', CASE id WHEN 50 THEN 3000 ELSE 1 END)").await;
     rig.until_error(StreamState::Failing, "message size exceeds").await;
     let stalled = replica(&client).await;
     assert_eq!(stalled.events.last().unwrap()["key"]["id"], 49);
 
-    // All 49 are published again, while another publisher uses the stream.
+    // The first 49 events are published again, while another publisher uses the stream.
     rig.restart_agent();
     api(&client, "UPDATE", stream(-1)).await;
     rig.sql("UPDATE visits SET note = 'y'").await;

@@ -1,4 +1,4 @@
-//! Single tables that are sent again after a schema change or an edit, and what tables outside a stream do to it.
+//! Single tables are sent again after a schema change or an edit, and tables outside a stream do not disturb it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -131,7 +131,7 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
         assert!(found.contains(error) && found.is_empty() == error.is_empty(), "{report:?}");
     }
 
-    // The stream is behind, and must not send what the table was before it joined.
+    // A lagging stream must not send a table's changes from before the table was added.
     rig.order.paused = true;
     rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     rig.sql("INSERT INTO visits VALUES (0, 'early'); ALTER TABLE visits ALTER id TYPE bigint").await;
@@ -182,7 +182,7 @@ async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_s
             |n| format!("CREATE TABLE t{n} (id int PRIMARY KEY, ward int); INSERT INTO t{n} VALUES ({n});");
         rig.sql(&(first..first + 250).map(create).collect::<String>()).await;
     }
-    // As a long `VACUUM` holds it.
+    // Hold a lock on another table, as a long `VACUUM` does.
     let mut other = rig.connect().await;
     run(&mut other, "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE").await;
     rig.order.tables = vec!["public.t7".into()];
@@ -202,7 +202,7 @@ async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_continues_with_the_objects_of_releases_without_a_gap() {
+async fn a_stream_continues_with_the_objects_of_earlier_releases_without_a_gap() {
     let mut rig = Rig::new(&format!(
         "{SCHEMA}; CREATE TABLE lines (no int PRIMARY KEY DEFERRABLE); ALTER TABLE lines REPLICA IDENTITY FULL;
          INSERT INTO lines VALUES (1), (2)"

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Rig;
 
-/// Too long and too random to stay in its row.
+/// A value that is too long and too random to compress, so that it is stored out of line.
 const TOASTED: &str = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 400) n)";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +26,7 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.log", "public.visits"]);
 
-    // Each with why it makes the consumer's rows wrong, and how many tables are streamed afterwards.
+    // Each case: the SQL, why it makes the consumer's rows wrong, and how many tables are streamed afterwards.
     for (sql, harm, tables) in [
         (
             "UPDATE visits SET note = 'b'; INSERT INTO _reeve.own VALUES (1); UPDATE _reeve.own SET id = 2",
@@ -202,7 +202,7 @@ async fn children_are_selected_and_the_report_names_the_tables_that_are_not_stre
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.a", "public.b", "public.early"]);
 
-    // Each with the report's error, and how many tables are streamed afterwards.
+    // Each case has the report's expected error, and how many tables are streamed afterwards.
     let gone = "not streamed: public.b (there is no such table)";
     for (sql, error, tables) in [
         (

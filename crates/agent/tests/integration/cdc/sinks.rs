@@ -133,7 +133,7 @@ async fn batches_shrink_to_what_the_receiver_accepts_and_no_part_is_repeated() {
     rig.order.credentials = Some(credentials);
     let too_large = Some(StatusCode::PAYLOAD_TOO_LARGE);
     shared.lock().limit = Some((102_400, too_large));
-    // It interrupts a batch between two parts.
+    // The pause interrupts a batch between two of its parts.
     shared.lock().pause = Some((3, [("retry-after", "2"), ("server", "test")]));
     assert_eq!(converge(&mut rig, &shared, "413").await, 0);
     assert!((1..=6).contains(&shared.lock().refused));

@@ -121,7 +121,7 @@ impl TwoTenants {
             _ => None,
         };
         assert_eq!(it.tenant, expected, "{it:?}");
-        // The check of a single tenant has the same findings that block it.
+        // Checking a single tenant gives the same blocking findings as the full check.
         for case in [&self.a, &self.b] {
             let one = &case.tenant.id;
             let single = check_tenant(&self.a.hosting, &allowed(), one).await.unwrap();
@@ -130,8 +130,8 @@ impl TwoTenants {
             assert_eq!(single, of_all.collect(), "after {}", seed.does);
         }
         if !before.is_empty() {
-            // `pg_hba.conf` admits every role, so only privileges separate the tenants. One violation grants the
-            // access.
+            // `pg_hba.conf` admits every role, so only privileges separate the tenants. Only one of the violations lets
+            // tenant b in.
             let tenant_name = self.a.tenant.id.as_str();
             let entered = self.bench.enter(&self.b, &self.b.login, tenant_name).await.map(drop);
             let expected = match seed.grants_access() {
@@ -150,7 +150,7 @@ impl TwoTenants {
             self.run_and_wait(&database, &self.named(seed.undone)).await;
         }
         let left = self.audit().await;
-        assert_eq!(left, before, "{} was taken back", seed.does);
+        assert_eq!(left, before, "after undoing {}", seed.does);
     }
 
     /// Waits until exactly these forbidden sessions are found.
@@ -237,7 +237,7 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
     seeded.extend(own.into_iter().chain(probers));
     // The tests of external groups cover these.
     seeded.extend([Rule::ForeignDatabase, Rule::OpenServer]);
-    assert_eq!(seeded, Rule::ALL.into(), "a rule that is not seeded");
+    assert_eq!(seeded, Rule::ALL.into(), "a rule has no test violation");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -453,7 +453,7 @@ async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     let only_a = BTreeSet::from([pair.a.tenant.id.clone()]);
     let found = check(pair.host(), &allowed(), CheckTarget::All(&only_a)).await.unwrap();
     let b = &pair.b.tenant.id;
-    assert_eq!(found.len(), 7, "five roles, a database, and what the agent keeps: {found:#?}");
+    assert_eq!(found.len(), 7, "five roles, a database, and the agent's own state: {found:#?}");
     for found in &found {
         assert_eq!((found.rule, found.tenant.as_ref()), (Rule::Unknown, Some(b)));
         assert!(found.subject.starts_with("nobody's "), "{found:?}");
@@ -553,12 +553,12 @@ async fn many_findings_of_one_tenant_do_not_hide_those_of_another() {
         let is_of = |f: &&ObservedFinding| f.rule == Rule::Membership && f.tenant.as_ref() == Some(tenant);
         found.iter().filter(is_of).count()
     };
-    assert_eq!((of(&noisy), of(&hidden)), (1999, 1), "of each tenant and of all there are bounds");
+    assert_eq!((of(&noisy), of(&hidden)), (1999, 1), "findings are limited per tenant and in total");
     let again = pair.audit().await;
     assert!(found.iter().all(|one| again.contains(one)), "the next round reports different findings");
 }
 
-/// A new instance has no statistics for its catalogs, so it gets the plans of a busy one whose statistics are outdated.
+/// A new instance has no catalog statistics, so its query plans are those of a busy instance with outdated statistics.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_query_scans_all_roles_for_each_membership() {
     let pair = TwoTenants::new().await;
@@ -678,7 +678,7 @@ async fn a_probe_reports_each_leak_and_changes_nothing() {
     let before = pair.audit().await;
     let mut privileged = pair.host().server().control(database).await.unwrap();
     let refused = refused_statements(&mut privileged, database).await.unwrap();
-    assert!(refused.is_empty(), "these prove nothing: {refused:#?}");
+    assert!(refused.is_empty(), "refused even to a superuser: {refused:#?}");
     drop(privileged);
     let until = Instant::now() + Duration::from_secs(30);
     // The session's temporary objects are dropped a moment after it ends.

@@ -14,7 +14,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant, forward};
 
-/// Only a hang takes this long.
+/// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The SQLSTATE of a terminated session.
 const ENDED: &str = "57P01";
@@ -61,7 +61,7 @@ async fn reader(case: &TestTenant) -> PgConnection {
     reader
 }
 
-/// The SQLSTATE with which a statement ends that would otherwise wait for a lock indefinitely.
+/// Runs a statement that would wait for a lock indefinitely, and returns the SQLSTATE with which it is ended.
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
@@ -107,7 +107,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
     let mut locker = log_in(&case, &case.login).await.unwrap();
     let mut control = bench.host.server().control("postgres").await.unwrap();
     let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut locker).await.unwrap();
-    // The error repeats the text, which is more than sockets hold.
+    // The error quotes the text, which is larger than the socket buffers.
     let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
     let mut statement = Box::pin(run(&mut locker, &rule));
@@ -130,7 +130,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, held).await.expect("it keeps its lock");
+    tokio::time::timeout(TIMEOUT, held).await.expect("the session still holds its lock");
     bench.host.server().control("postgres").await.unwrap();
 }
 
@@ -161,7 +161,7 @@ async fn a_leaked_login_that_keeps_locking_catalogs_is_still_retired() {
         }
     };
     tokio::select! {
-        changed = tokio::time::timeout(TIMEOUT, changed) => changed.expect("it was held up for ever"),
+        changed = tokio::time::timeout(TIMEOUT, changed) => changed.expect("the step was blocked"),
         _ = futures::future::join_all(["pg_authid", "pg_authid", "pg_class"].map(thief)) => unreachable!(),
     }
     assert!(log_in(&case, &stolen).await.is_none());

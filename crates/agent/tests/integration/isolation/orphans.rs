@@ -96,10 +96,10 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
         let refused = executor.reap(&id).await.unwrap_err();
         assert_eq!(refused.code(), "OWNS");
         assert_eq!(refused.to_string(), format!("its roles own objects outside its database: {why}"));
-        assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
+        assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "the kept tables still exist");
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
         assert_eq!(count(&bench, "postgres", DATABASES, name).await, 1);
-        assert!(bench.host.hba().allowlist_of(&id).is_some(), "it was not begun at all");
+        assert!(bench.host.hba().allowlist_of(&id).is_some(), "the removal must not have started");
         run(&bench, "postgres", format!("ALTER DATABASE kept OWNER TO {owner}")).await;
     }
 
@@ -109,7 +109,7 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     executor.reap(&id).await.unwrap();
     assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
     assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
-    assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept, "its tables");
+    assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept, "the kept tables still exist");
 
     // An old copy of the agent's disk brings back the tenant's HBA rules, and a login that has no role.
     let host = &bench.host;
@@ -128,7 +128,7 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     assert_eq!(reported().await, [] as [&str; 0]);
     assert!(host.hba().allowlist_of(&id).is_none() && host.desired_logins().checksums().is_empty());
 
-    // Without its roles it may have moved, so the registry decides whether it belongs here, until it is proved to be gone.
+    // After `drop_roles` the tenant may have moved, so the agent forgets it. After `prove_absence` it counts as gone.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
         let request = order(&case, step, 1, Duration::from_secs(30));
         let reported = perform(&executor, &request).await.unwrap();

@@ -50,7 +50,7 @@ async fn privileges_alone_keep_each_tenant_in_its_own_database() {
         assert!(entered.is_ok(), "{does}: {:?}", entered.err());
         run(&bench, database, does.replace("GRANT", "REVOKE").replace(" TO ", " FROM ")).await;
         let refused = bench.enter(&one, &one.login, target).await.map(drop);
-        assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{does} was taken back");
+        assert_eq!(refused, Err(FORBIDDEN.to_owned()), "after undoing {does}");
     }
 }
 
@@ -87,7 +87,7 @@ async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     let alter = |attribute| format!("ALTER ROLE {}_a {attribute}", case.tenant.id);
     run(&bench, "postgres", alter("REPLICATION")).await;
     let taken = copy(&bench, &case, "database").stdout.len();
-    assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
+    assert!(taken > 10 << 20, "{taken} bytes: a login with REPLICATION must get the backup");
     let found = check_tenant(&case.hosting, &allowed(), &case.tenant.id).await.unwrap();
     let is_found =
         found.iter().any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));

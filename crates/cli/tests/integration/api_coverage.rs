@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-/// What programs call, and people never do by hand: each with who does.
+/// The RPCs that no command calls, each with the program that does call it.
 const OF_PROGRAMS: &[(&str, &str)] = &[
     ("Join", "the agent"),
     ("Session", "the agent"),
@@ -87,7 +87,7 @@ fn every_call_has_a_verb_or_a_program() -> Result<()> {
     let without: Vec<_> = calls.iter().filter(|call| !has_verb(call) && !is_of_program(call)).collect();
     assert!(without.is_empty(), "no verb calls {without:?}");
     for &(name, who) in OF_PROGRAMS {
-        assert!(calls.iter().any(|call| call == name), "{who} calls {name}, which is none");
+        assert!(calls.iter().any(|call| call == name), "{who} calls {name}, which is not an RPC");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What happens in PostgreSQL, found by `reeve audit search` and received by a SIEM, through faults.
+//! PostgreSQL's audit records reach `reeve audit search` and a SIEM, also after crashes and outages.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +58,7 @@ async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<Str
     .await
 }
 
-/// Takes the store away, as a mount that is lost, or puts it back.
+/// Simulates the loss of the store's mount, or ends that outage.
 fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
     let (usual, aside) = (fleet.backup_dir("vn"), fleet.dir().join("unmounted"));
     let (from, to) = if is_there { (aside, usual) } else { (usual, aside) };
@@ -171,7 +171,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     let primary = fleet.wait_replicated(GROUP).await?;
     let alerts = async |kind: &str| app.eventually("alert ls", |all| all.to_string().contains(kind)).await;
 
-    // The receiver does not read yet, and the store is away.
+    // The receiver does not read yet, and the store is unavailable.
     drop_table(&app, "stored_early").await?;
     finds(&app, "stored_early", false).await?;
     set_store(&fleet, false)?;

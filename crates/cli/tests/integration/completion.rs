@@ -16,7 +16,7 @@ fn reeve(words: &[&str]) -> Result<Output> {
     Ok(ran)
 }
 
-/// What bash offers behind these words, the last of which is begun.
+/// Returns bash's completions for the last of these words.
 fn completed(script: &Path, words: &[&str]) -> Result<Vec<String>> {
     let line = words.join(" ");
     let listed: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
@@ -77,7 +77,7 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
         ("reeve ten", "tenant"),
         ("reeve tenant allow", "allowlist"),
         ("reeve cluster snapshot ver", "verify"),
-        // clap_complete knows the values of options for fish, and none of arguments.
+        // For fish, clap_complete completes the values of options, but not positional arguments.
         ("reeve op ls --st", "--state"),
         ("reeve tenant ls --output y", "yaml"),
     ] {
@@ -88,7 +88,7 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
             .output()
             .context("fish; scripts/setup.sh test installs it")?;
         ensure!(ran.status.success() && ran.stderr.is_empty(), "{}", String::from_utf8_lossy(&ran.stderr));
-        // Behind each word fish says what it means.
+        // fish prints a description after each completion.
         let offered = String::from_utf8(ran.stdout)?;
         let offered: Vec<&str> = offered.lines().filter_map(|line| line.split('\t').next()).collect();
         ensure!(offered == [expected], "{line}: {offered:?}");
@@ -101,7 +101,7 @@ fn zsh_completes_nouns_and_verbs() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let script = dir.path().join("_reeve");
     fs::write(&script, reeve(&["completion", "zsh"])?.stdout)?;
-    // It completes at a terminal of its own, and nowhere else.
+    // zsh completes only when it has a controlling terminal.
     let mut command = Command::new("setsid");
     command.args(["--ctty", "--wait", "zsh", "-f", "-i"]).env("HOME", dir.path()).env("TERM", "xterm");
     let mut zsh = Terminal::run(200, &mut command)?;
@@ -138,7 +138,7 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
         sane(&text).with_context(|| file.display().to_string())?;
     }
     ensure!(fs::read_dir(&pages)?.count() == verbs.len() + 1, "a page too many");
-    // Groff says what it does not know; without it the letters were looked at above.
+    // If groff is installed, check that it has no warnings. Otherwise the check of the source above must do.
     if Command::new("man").arg("--version").output().is_ok()
         && Command::new("groff").arg("--version").output().is_ok()
     {
@@ -178,7 +178,7 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
         None => return Ok(found),
     };
     for line in listed.lines().take_while(|line| !line.is_empty()) {
-        // What is indented further goes on with the line above it.
+        // A line with a deeper indent continues the previous line.
         let is_name = line.starts_with("  ") && !line.starts_with("   ");
         let Some(name) = line.split_whitespace().next().filter(|name| is_name && *name != "help") else {
             continue;
@@ -190,7 +190,7 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     Ok(found)
 }
 
-/// Title, name and synopsis, and examples for a verb whose lines stay lines; no line is a request by chance.
+/// Checks that a page has only known roff requests, the standard sections, and unfilled examples if it is for a verb.
 fn sane(text: &str) -> Result<()> {
     let known = ["TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP"];
     for line in text.lines().filter(|line| line.starts_with(['.', '\''])) {

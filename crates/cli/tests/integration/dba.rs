@@ -29,7 +29,7 @@ fn psql(agent: &Agent, arguments: &[&str]) -> Result<Command> {
         .arg("psql")
         .args(arguments)
         .env("SUDO_USER", "ann")
-        // It would fail each connection, if the command passed it on.
+        // Every connection would fail if the command passed this variable on.
         .env("PGSERVICE", "no-such-service")
         .current_dir("/")
         .stdin(Stdio::null())

@@ -23,7 +23,7 @@ fn pages(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The shell code of a page, each piece with whether it is in a code block rather than in a sentence.
+/// Returns a page's shell snippets, each with a flag that is true for a code block and false for inline code.
 fn shell_code(page: &str) -> Vec<(&str, bool)> {
     let mut found = Vec::new();
     let mut language: Option<&str> = None;

@@ -49,7 +49,8 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
     for folder in ["agent/src", "database/src", "host/src"] {
         agent += &source(&crates.join(folder))?;
     }
-    // A code is the first argument of an error's constructor or its field, written out or as a constant.
+    // A code appears as the first argument of an error's constructor or in its `code` field, as a literal or a
+    // constant.
     let given = r"(?:\b(?:retry|permanent|failed)\(|\bcode:)\s*";
     let mut codes = captures(&format!(r#"{given}"{CODE}""#), &agent)?;
     for constant in captures(&format!(r"{given}(?:\w+::)*{CODE}\b"), &agent)? {
@@ -78,7 +79,7 @@ fn a_sqlstate_is_explained_by_name_or_by_class() -> Result<()> {
         ("XX001", "class XX"),
         ("U0001", "PostgreSQL does not define this class"),
         ("schema-fetch", "could not fetch"),
-        // Five letters, and a code of the agent's.
+        // This has five letters like a SQLSTATE, but is one of the agent's codes.
         ("START", "after it was started"),
     ] {
         let explained = explain(query)?.unwrap_or_default();

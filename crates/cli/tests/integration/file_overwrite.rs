@@ -32,7 +32,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         Ok((ran.status.code(), String::from_utf8(ran.stderr)?))
     };
 
-    // The command, the file that is in its way, and whether it may replace its own.
+    // Each case has a command, the existing file at its output path, and whether it may replace its own output.
     for (command, file, replaces) in [
         ("audit export DIR/f", "f", true),
         ("debug bundle DIR/f", "f", true),
@@ -70,7 +70,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         }
     }
 
-    // The refusals did not spend the token, and a copy of the cluster's own root is in nobody's way.
+    // The refusals did not use up the token, and an existing copy of the cluster's root certificate is no conflict.
     let dir = tempfile::tempdir()?;
     fs::copy(fleet.admin_files().ca, dir.path().join("root.crt"))?;
     fs::write(dir.path().join("audit.jsonl.part"), FOREIGN)?;

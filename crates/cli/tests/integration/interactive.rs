@@ -14,7 +14,7 @@ use crate::fixtures::pty::Terminal;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What people look at, and what must stand there.
+/// Read-only commands, each with a text that its output must contain.
 const READ_COMMANDS: [(&str, &str); 11] = [
     ("tenant status hue", "hue"),
     ("tenant ls", "hue"),
@@ -40,7 +40,7 @@ fn read_commands_fit(admin: &Admin<'_>) -> Result<()> {
     for width in [80, 200] {
         for (command, expected) in READ_COMMANDS {
             let (code, text) = Terminal::run(width, &mut admin.command(command))?.ended()?;
-            // An audit that has found something, or has not looked yet, ends with 10.
+            // `isolation report` exits with 10 if it has findings, or if no check has run yet.
             ensure!(matches!(code, Some(0 | 10)), "{command}: {code:?} {text}");
             ensure!(text.contains(expected), "{command} at {width}:\n{text}");
             fits(&text, width.into())?;
@@ -50,7 +50,7 @@ fn read_commands_fit(admin: &Admin<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<()> {
+async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() -> Result<()> {
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn"])
@@ -63,7 +63,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     agent.kill9()?;
     let create = "tenant create hue --region vn --channel ehr --wait";
 
-    // Nobody takes the first step: who has no patience leaves, and so does who presses Ctrl-C.
+    // The agent is down, so the first step never starts. A timeout and Ctrl-C both end the wait.
     let (code, output) = admin.code_and_output(&format!("{create} --request-id hue-1 --timeout 2s"))?;
     ensure!(code == Some(7), "{code:?} {output}");
     let id = Regex::new("op_[0-9a-f]{16}")?;
@@ -79,7 +79,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     ensure!(text.contains(&back), "{text}");
     fits(&text, 80)?;
 
-    // A test of walls ends as well, and not with a case that nobody looked at.
+    // Ctrl-C also ends `isolation test`, with exit code 130 rather than a result for an unchecked tenant.
     let testing = Terminal::run(80, &mut admin.command("isolation test hue"))?;
     testing.wait_for("waits for")?;
     testing.interrupt()?;
@@ -90,7 +90,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     let (code, output) = admin.code_and_output(&format!("op cancel {scan}"))?;
     ensure!(code == Some(0), "{code:?} {output}");
 
-    // The way back leads to the same operation, which is at work still; each step is shown as it comes.
+    // The suggested `op watch` follows the same operation, and shows each step as it completes.
     let mut both = Vec::new();
     for width in [80, 200] {
         let watching = Terminal::run(width, &mut admin.command(&format!("op watch {id}")))?;
@@ -109,31 +109,31 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     let ended = tenants::ended(fleet.api(), &id, TIMEOUT).await?;
     ensure!(ended.state() == State::Done, "{ended:?}");
 
-    // Who has seen enough of the records goes away, and the next one ends it.
+    // Once its reader has closed the pipe, `audit tail --follow` exits cleanly at the next record.
     let mut following = admin.command("audit tail --follow");
     let mut following = following.stdout(Stdio::piped()).spawn()?;
     let records = following.stdout.take().context("no records")?;
     BufReader::new(records).read_line(&mut String::new())?;
     let (code, output) = admin.code_and_output("alert test --note a-drill-of-the-night-shift")?;
     ensure!(code == Some(0), "{code:?} {output}");
-    let ended = until("nobody to follow", TIMEOUT, async || Ok(following.try_wait()?)).await;
+    let ended = until("`audit tail` to exit", TIMEOUT, async || Ok(following.try_wait()?)).await;
     following.kill()?;
     ensure!(ended?.success());
     read_commands_fit(&admin)?;
 
-    // Who only tries types nothing, and nothing is destroyed.
+    // A dry run asks for no confirmation, and deletes nothing.
     let trying = Terminal::run(80, &mut admin.command("tenant delete hue --dry-run"))?;
     let (code, text) = trying.ended()?;
     ensure!(code == Some(0) && text.contains("nothing was changed"), "{code:?} {text}");
 
-    // Somebody keeps its data under another name. That is not dropped with it: a person has to look.
+    // One of the tenant's roles owns another database. The deletion does not drop it, and waits for an operator.
     let tenant = admin.json("tenant get hue", 0)?;
     let tenant = tenant["id"].as_str().context("no id")?;
     let postgres = fleet.postgres("vn-1")?;
     let keep = format!("CREATE DATABASE kept OWNER {tenant}_ddl");
     postgres.ask("postgres", &keep).await?;
 
-    // What is typed must be the tenant's own name.
+    // The confirmation must be the tenant's exact name.
     let mut output = String::new();
     for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;

@@ -9,7 +9,7 @@ use crate::fixtures::pty::Terminal;
 
 const LONG: &str = "/somewhere/far/below/the/home/of/somebody/with/a/long/name/client.crt";
 
-/// What stands on a terminal of this width, line by line.
+/// Runs a command on a terminal of this width, and returns its lines of output.
 fn seen(width: u16, config: &Path, words: &[&str]) -> Result<Vec<String>> {
     let (code, text) = Terminal::run(width, &mut reeve(config, words))?.ended()?;
     ensure!(code == Some(0), "{text}");
@@ -39,7 +39,7 @@ fn contexts(dir: &Path) -> Result<std::path::PathBuf> {
 }
 
 #[test]
-fn a_table_fits_the_terminal_and_is_whole_elsewhere() -> Result<()> {
+fn a_table_fits_the_terminal_and_is_not_truncated_in_a_pipe() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = contexts(dir.path())?;
     let narrow = seen(80, &config, &["context", "ls"])?;
@@ -77,7 +77,7 @@ fn sentences_are_wrapped_inside_their_column() -> Result<()> {
 }
 
 #[test]
-fn colours_are_for_terminals_that_want_them() -> Result<()> {
+fn colour_is_used_only_on_a_terminal_and_can_be_turned_off() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = contexts(dir.path())?;
     let red = "\u{1b}[31m";

@@ -1,8 +1,10 @@
 //! Compares the exact output of commands against a real fleet with recorded transcripts.
 //!
-//! A file in `transcripts/` is a sitting at a shell; they are held one after the other, by name. `$` begins a command, `|` a line of standard output, `!` one of standard
-//! error, `=` the exit code. `{op}` is the last operation's id, `{dir}` a folder. What is different each time has a name in
-//! `<…>`. `UPDATE=1` writes the files anew; read the difference before it is kept.
+//! Each file in `transcripts/` is one shell session, and the files run in name order. `$` starts a command, `|` a line
+//! of standard output, `!` a line of standard error, and `=` the exit code. `{op}` is the last operation's id, and
+//! `{dir}` a temporary folder. Values that differ between runs are replaced by placeholders such as `<time>`.
+//!
+//! `UPDATE=1` rewrites the files. Review the diff before you commit it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +18,7 @@ use regex::Regex;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_said_stays_as_it_was() -> Result<()> {
+async fn output_matches_the_transcripts() -> Result<()> {
     let fleet = Fleet::builder()
         .cluster("hospital")
         .regions(["vn"])
@@ -28,12 +30,12 @@ async fn what_is_said_stays_as_it_was() -> Result<()> {
     let operation = tenants::create(fleet.api(), order).await?;
     tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     let mut shell = Shell::of(&fleet)?;
-    until("a round of the audit", TIMEOUT, async || {
+    until("an isolation check", TIMEOUT, async || {
         let (_, _, code) = shell.ran("reeve isolation report")?;
         Ok((code == 0).then_some(()))
     })
     .await?;
-    until("a round of health", TIMEOUT, async || {
+    until("a health check", TIMEOUT, async || {
         let (status, _, _) = shell.ran("reeve tenant status cho-ray -o json")?;
         Ok(status.contains("xid_age").then_some(()))
     })
@@ -57,7 +59,7 @@ async fn what_is_said_stays_as_it_was() -> Result<()> {
             None => odd.push(format!("{}:\n{}", file.display(), difference(&before, &now))),
         }
     }
-    ensure!(odd.is_empty(), "UPDATE=1 writes them anew\n{}", odd.join("\n"));
+    ensure!(odd.is_empty(), "UPDATE=1 rewrites the transcripts\n{}", odd.join("\n"));
     Ok(())
 }
 
@@ -73,7 +75,7 @@ fn transcripts() -> Result<Vec<PathBuf>> {
 struct Shell {
     dir: tempfile::TempDir,
     home: PathBuf,
-    /// The last operation that was named.
+    /// The id of the last operation that appeared in any output.
     operation: String,
     ids: Regex,
     masks: Vec<(Regex, &'static str)>,
@@ -125,7 +127,7 @@ impl Shell {
         Ok(Shell { dir, home, operation: String::new(), ids: Regex::new(r"\bop_[0-9a-f]{16}")?, masks })
     }
 
-    /// The transcript of the same commands, as they go now.
+    /// Runs a transcript's commands, and returns the transcript with their current output.
     fn sitting(&mut self, text: &str) -> Result<String> {
         let mut now = String::new();
         for line in text.lines() {
@@ -150,7 +152,7 @@ impl Shell {
 
     fn ran(&mut self, command: &str) -> Result<(String, String, i32)> {
         let program = Path::new(env!("CARGO_BIN_EXE_reeve"));
-        let beside = program.parent().context("the program is nowhere")?;
+        let beside = program.parent().context("the program has no parent folder")?;
         let dir = self.dir.path().display().to_string();
         let command = command.replace("{op}", &self.operation).replace("{dir}", &dir);
         let ran = Command::new("/bin/sh")
@@ -172,7 +174,7 @@ impl Shell {
         Ok((out, err, code))
     }
 
-    /// Without what is different each time; columns are two spaces apart, whatever stood in them.
+    /// Replaces the values that differ between runs with placeholders, and puts two spaces between columns.
     fn masked(&self, line: &str) -> String {
         let mut line = line.to_owned();
         for (pattern, name) in &self.masks {
@@ -189,7 +191,7 @@ fn literal(path: &Path) -> Result<Regex> {
     Ok(Regex::new(&regex::escape(&path.display().to_string()))?)
 }
 
-/// The lines that are only in one of them.
+/// Shows up to 12 lines of each text, from the first line that differs.
 fn difference(before: &str, now: &str) -> String {
     let lines = |text: &str| -> Vec<String> { text.lines().map(str::to_owned).collect() };
     let (before, now) = (lines(before), lines(now));
@@ -202,7 +204,7 @@ fn difference(before: &str, now: &str) -> String {
 }
 
 #[test]
-fn every_noun_has_a_transcript_with_an_error_and_every_form_is_seen() -> Result<()> {
+fn every_noun_has_a_transcript_with_an_error_and_every_output_format_is_covered() -> Result<()> {
     let mut all = String::new();
     for file in transcripts()? {
         let text = fs::read_to_string(&file)?;
@@ -218,7 +220,7 @@ fn every_noun_has_a_transcript_with_an_error_and_every_form_is_seen() -> Result<
     let nouns: Vec<&str> = (columns.captures_iter(tasks)).map(|found| found.extract::<1>().1[0]).collect();
     ensure!(nouns.contains(&"tenant") && nouns.contains(&"version"), "{help}");
     for noun in nouns {
-        // These are whole fleets, and have tests of their own.
+        // These commands start entire fleets, and have their own tests.
         if !["dev", "demo"].contains(&noun) {
             ensure!(all.contains(&format!("$ reeve {noun}")), "{noun} is in no transcript");
         }

@@ -10,7 +10,7 @@ use reeve_client::v1::backup::State;
 use super::fixture::{Hospitals, files_below};
 
 pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
-    // Two parts, so that the load has begun when it meets the damage.
+    // The backup has two parts, so the load has already begun when it reaches the damage.
     app.add_scans("hue", 5).await?;
     let (own, other) = (app.back_up("hue").await?, app.back_up("vinh").await?);
     app.admit("hue", 1).await?;
@@ -59,7 +59,7 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("hue", &live).await?;
     app.expect_side_databases(0, 0).await?;
 
-    // An empty mount point is neither damage nor a place for new backups.
+    // An empty mount point does not count as damage, and no new backup is written to it.
     let store = app.fleet.backup_dir("vn");
     fs::rename(&store, store.with_extension("away"))?;
     fs::create_dir(&store)?;
@@ -79,7 +79,8 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         // Audit records name tables, and hold no values.
         let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
-        // Plain or escaped. Four bytes would occur by chance in one of 500 encrypted parts.
+        // Look for the name as UTF-8 and as an escape.
+        // A four-byte pattern would match one in 500 encrypted parts by chance.
         let has_name = text.contains("Nguyễn") || text.contains(r"Nguy\u");
         ensure!(!names_tables && !has_name, "{file:?} is not encrypted");
     }

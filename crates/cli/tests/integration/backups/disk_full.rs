@@ -23,7 +23,7 @@ impl SmallDisk {
         Ok(SmallDisk(dir))
     }
 
-    /// Fills it until so many megabytes are free.
+    /// Fills the file system until only `megabytes` are free.
     pub fn fill(&self, megabytes: u64) -> Result<()> {
         let mut file = File::create(self.0.join("filler"))?;
         while rustix::fs::statvfs(&self.0).map(|disk| disk.f_bavail * disk.f_frsize)? > megabytes << 20 {
@@ -63,7 +63,7 @@ async fn a_full_disk_fails_a_backup_or_a_restore_and_loses_nothing() -> Result<(
     // The failed attempts have given their space back.
     app.back_up("vinh").await?;
 
-    // A load stops at 50 MB.
+    // A restore stops loading when less than 50 MB are free.
     host.fill(48)?;
     app.undone(app.start_restore("hue", "latest").await?, "NO_SPACE", "MiB free").await?;
     app.expect_digest("hue", &live).await?;

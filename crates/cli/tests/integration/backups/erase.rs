@@ -111,7 +111,8 @@ fn save(app: &Hospitals<'_>, store: &Path, name: &str) -> Result<String> {
     Ok(saved)
 }
 
-/// The copies of the store were saved before the erasure: one before the cluster had a key ring, and one after.
+/// `saved` holds two copies of the store from before the erasure: one made before the cluster had a key ring,
+/// one after.
 async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     let expect_keys = |state: &str, why: &str| {
         let receipt = app.admin.json("tenant erasure hue", 0)?;

@@ -1,11 +1,11 @@
-//! Schemas that a plain dump and restore breaks come back the same, or their differences are named.
+//! Schemas that a plain dump and restore would break are restored exactly, or their differences are reported.
 
 use anyhow::{Context, Result, ensure};
 
 use super::fixture::{NAME, small_fleet};
 use crate::migrations::fixture::Channel;
 
-/// A schema with rows, a query, and its result before and after each way back.
+/// Each case has a schema with rows, a query, and the result that the query must return before and after a restore.
 const CASES: [(&str, &str, &str); 9] = [
     (
         // Functions that name other functions, tables and operators without a schema.
@@ -72,7 +72,7 @@ const CASES: [(&str, &str, &str); 9] = [
         "1001|1",
     ),
     (
-        // The last two have values that only a backup holds, and an export does not.
+        // The last two cases have values that a backup preserves and an export does not.
         "CREATE FUNCTION vat(n numeric) RETURNS numeric LANGUAGE sql IMMUTABLE AS $$ SELECT n * 0.08 $$;
          CREATE TABLE invoice (net numeric, tax numeric GENERATED ALWAYS AS (vat(net)) STORED, paid boolean DEFAULT false);
          INSERT INTO invoice VALUES (100);
@@ -89,7 +89,7 @@ const CASES: [(&str, &str, &str); 9] = [
     ),
 ];
 
-/// What cannot come back as it is. Two functions are replaced after the rows are written.
+/// A schema that cannot be restored exactly, because two functions are replaced after the rows are written.
 const BROKEN: &str = "
     CREATE FUNCTION is_short(t text) RETURNS boolean LANGUAGE sql IMMUTABLE AS 'SELECT true';
     CREATE FUNCTION initial(t text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT t';

@@ -36,7 +36,7 @@ ALTER TABLE "Ghi chú; ""x""" ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURIT
 CREATE POLICY readable ON "Ghi chú; ""x""" USING (NOT is_sealed) WITH CHECK (true);
 "#;
 
-/// Every row, and the state of a sequence.
+/// Computes a digest of every row and of a sequence's state.
 const DIGEST: &str = r#"SELECT count(*) || ' ' || md5(concat(string_agg(p::text, ',' ORDER BY id),
     (SELECT string_agg(v::text, ',' ORDER BY patient) FROM ward.visit v),
     (SELECT string_agg(n::text, ',' ORDER BY id) FROM "Ghi chú; ""x""" n))) FROM patient p"#;
@@ -74,12 +74,13 @@ impl<'a> Hospitals<'a> {
         Ok(app)
     }
 
-    /// A path for a file of the test's own.
+    /// Returns a path for a temporary file.
     pub fn file(&self, name: &str) -> String {
         self.files.path().join(name).display().to_string()
     }
 
-    /// Adds patients as the tenant's services do. After a restore or a failover, their pool needs a moment to reconnect.
+    /// Adds patients as the tenant's services do.
+    /// After a restore or a failover, their pool needs a moment to reconnect.
     pub async fn admit(&self, slug: &str, count: i32) -> Result<()> {
         let insert = r#"WITH new AS (INSERT INTO patient (name, sex) SELECT $1, 'female' FROM generate_series(1, $2) RETURNING id),
             note AS (INSERT INTO "Ghi chú; ""x""" (is_sealed) VALUES (true), (false))
@@ -92,7 +93,7 @@ impl<'a> Hospitals<'a> {
         .await
     }
 
-    /// Adds about so many megabytes that do not compress.
+    /// Adds about `megabytes` of incompressible data.
     pub async fn add_scans(&self, slug: &str, megabytes: u32) -> Result<()> {
         let scan =
             "SELECT string_agg(sha256((n * 32768 + i)::text::bytea), '') FROM generate_series(1, 32768) i";
@@ -110,7 +111,7 @@ impl<'a> Hospitals<'a> {
         self.expect_sql(slug, DIGEST, expected).await
     }
 
-    /// Checks how many databases are being loaded or were replaced, and that no login of a load is left.
+    /// Checks how many databases are being loaded or were replaced, and that no load has left its login behind.
     pub async fn expect_side_databases(&self, loading: usize, replaced: usize) -> Result<()> {
         let count = "SELECT count(*) FILTER (WHERE datname ~ '_new_'), count(*) FILTER (WHERE datname ~ '_old_'), \
             (SELECT count(*) FROM pg_roles WHERE rolname ~ '_new_') FROM pg_database";
@@ -123,7 +124,7 @@ impl<'a> Hospitals<'a> {
         self.fleet.primary(GROUP).await?.postgres().ask(database, sql).await
     }
 
-    /// The digest of what plain `pg_restore` makes of a dump.
+    /// Restores a dump with plain `pg_restore`, and returns the result's digest.
     pub async fn digest_of_dump(&self, file: &str) -> Result<String> {
         self.as_superuser("postgres", "CREATE DATABASE plain").await?;
         let args = ["--exit-on-error", "--no-owner", "--no-privileges", file];
@@ -138,7 +139,6 @@ impl<'a> Hospitals<'a> {
         Ok(self.fleet.api().backups().list_backups(request).await?.into_inner())
     }
 
-    /// Takes a backup.
     pub async fn back_up(&self, slug: &str) -> Result<v1::Backup> {
         self.done(self.start_backup(slug).await?).await?;
         self.list(slug).await?.backups.into_iter().next().context("no backup")
@@ -213,7 +213,7 @@ pub fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Holds the fleet's agents at a moment of a step.
+/// Pauses the fleet's agents at a chosen point in a step.
 pub struct Failpoints(TempDir);
 
 impl Failpoints {

@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use super::fixture::{Failpoints, Hospitals, TIMEOUT, run, small_fleet};
 use super::relocate::start_move;
 
-/// The server that dumps are made of, and that the tenant moves to.
+/// The server on which the dumps are made, and to which the tenant moves.
 const OTHER: &str = "eu-1";
 const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dumps");
 const READ_ONLY: &str = "25006";
@@ -20,7 +20,7 @@ const CONTENTS: &str = r#"SELECT concat_ws('|', (SELECT string_agg(name, ',' ORD
     (SELECT string_agg(body, '') FROM desk."Note; 1"), lo_get(4242), length(lo_get(4000000000)),
     (SELECT last_value FROM desk.author_id_seq), (SELECT count FROM desk.census))"#;
 const EXPECTED: &str = "Jürgen,O'Brien|grün\n\\.\nDROP TABLE author;\t-- x|\\x00ff0d0a|0|2|2";
-/// sqlx chooses its own time zone, so this reads the database's.
+/// sqlx sets its own session time zone, so this query reads the database's setting.
 const PROPERTIES: &str = "SELECT concat_ws('|', (SELECT count(*) FROM author), least('Yên', 'Đá'), \
     (SELECT count(*) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
         WHERE datname = current_database() AND 'TimeZone=Asia/Ho_Chi_Minh' = ANY (setconfig)))";
@@ -76,7 +76,7 @@ async fn session(app: &Hospitals<'_>, slug: &str) -> Result<PgConnection> {
     .await
 }
 
-/// As the tenant's own login.
+/// Runs a query with the tenant's own login, and checks its result.
 async fn expect(app: &Hospitals<'_>, slug: &str, sql: &'static str, expected: &str) -> Result<()> {
     let mut session = session(app, slug).await?;
     let found: String = sqlx::raw_sql(sql).fetch_one(&mut session).await?.try_get(0)?;
@@ -139,7 +139,7 @@ async fn invalid_bytes_are_refused(app: &Hospitals<'_>) -> Result<()> {
     expect(app, "ascii", "SELECT body FROM b", "grün").await
 }
 
-/// Then the move is cancelled, and each write works again.
+/// Checks that a move refuses every kind of write, then cancels the move and checks that the writes work again.
 async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
     let writes = [
         ("INSERT INTO author (name) VALUES ('late')", READ_ONLY),

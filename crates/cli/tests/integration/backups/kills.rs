@@ -71,7 +71,7 @@ async fn back_up_and_restore(
     app.expect("restore discard hue --confirm hue", 0, &[]).map(drop)
 }
 
-/// The backup waits for a table's lock, so it is sure to be under way.
+/// The backup is blocked on a table lock, so it is certain to be running at the kill.
 async fn during_the_dump(app: &Hospitals<'_>) -> Result<()> {
     let before = app.digest("hue").await?;
     let mut blocker = app.pool("hue").await?.begin().await?;
@@ -94,7 +94,7 @@ async fn cancelled(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
     failpoints.set("load_database forward midway")?;
     let restore = app.start_restore("hue", "latest").await?;
     failpoints.reached().await?;
-    // A database that is being loaded is no finding.
+    // The isolation check does not report a database that is being loaded.
     app.expect("isolation scan vinh", 0, &[])?;
     app.admin.run(&format!("op cancel {}", restore.id))?;
     let ended = tenants::ended(app.fleet.api(), &restore.id, TIMEOUT).await?;
@@ -115,7 +115,7 @@ async fn kill(fleet: &Fleet, victim: Victim, while_down: impl FnOnce() -> Result
     while_down()?;
     match victim {
         Victim::Agent => agent.start()?,
-        // Its agent starts it.
+        // The agent restarts PostgreSQL.
         Victim::Postgres => {}
         Victim::Leader => leader.start()?,
     }

@@ -8,9 +8,9 @@ use super::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
 
 const TABLES: usize = 2_000;
-/// The migration holds 26,000 locks. This takes as many as five of them at once.
+/// Takes five times the 26,000 locks that the migration holds.
 const TAKE_LOCKS: &str = "SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 130000) n";
-/// Over all tables: the rows that join their parent, and those with a planted name.
+/// Counts, over all tables, the rows that join to their parent and the rows that contain a planted name.
 const COUNTS: &str = "SELECT sum(split_part(counts, ' ', 1)::int), sum(split_part(counts, ' ', 2)::int) \
     FROM generate_series(1, 2000) n, LATERAL (SELECT (xpath('//c/text()', query_to_xml(format( \
         'SELECT count(*) || '' '' || count(*) FILTER (WHERE t::text LIKE ''%%Zebulon%%'') AS c \

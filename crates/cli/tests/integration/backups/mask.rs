@@ -12,7 +12,7 @@ use crate::migrations::fixture::Channel;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
-/// Each is a part of values that the rules mask.
+/// Substrings of the values that the rules mask.
 const PLANTED: [&str; 4] = ["Zebulon", "zebulon", "Quỳnh Xyzzy", "0917355501"];
 const KEY: &str = "a-key-of-the-tests-own-0123456789";
 
@@ -92,13 +92,13 @@ chart = { json = { name = { fake = "vi_name" }, "tests[*].code" = "keep" } }
 scan = "hash"
 "#;
 
-/// Keys join, intervals hold, and what is computed comes from the masked rows.
+/// Checks that keys still join, date intervals are preserved, and derived values come from the masked rows.
 const FACTS: &str = "SELECT count(*), count(DISTINCT email), bool_and((v.at AT TIME ZONE 'UTC')::date - born = 1000), \
     bool_and(sort_name = lower(name) AND name IN (TABLE names) AND aliases[2] IS NULL AND sex = 'female'), \
     (SELECT count(*) FROM session), (SELECT count(*) FROM pg_largeobject_metadata), nextval('patient_id_seq') > max(id) \
     FROM patient p JOIN ward.visit v ON (v.patient_id, v.mrn) = (p.id, p.mrn) JOIN letter USING (token)";
 const EXPECTED: &str = "200|200|t|t|0|0|t";
-/// Measurements vary and stay plausible, and codes and placeholders stay.
+/// Checks that masked measurements vary within a plausible range, and that codes and placeholders are unchanged.
 const READINGS: &str = "SELECT count(*), min(systolic) >= 118 AND max(systolic) <= 126 AND count(DISTINCT systolic) > 4, \
     min(oxygen) > 94 AND count(DISTINCT oxygen) > 4, min(until), min(arm), min(code) FROM reading JOIN unit u ON u.id = unit";
 const PLAUSIBLE: &str = "200|t|t|9999-12-31|left|mm[Hg]";
@@ -148,9 +148,9 @@ impl Clinic<'_> {
         self.expect("backup policy --every off", 0, &[])?;
         self.expect(&format!("schema push app {} --large-objects", self.app.folder()), 0, &[])?;
         self.app.onboard("vn", &["hue"]).await?;
-        // The tenant stays where it is, and its copies go to its new home.
+        // The tenant stays in its group, and its copies are created in its new home region.
         self.expect("tenant set hue --allow-region eu --region eu", 0, &[])?;
-        // As the application: a superuser's statements are logged.
+        // Insert as the application, because a superuser's statements would be logged.
         sqlx::raw_sql(ROWS).execute(&self.app.pool("hue").await?).await?;
         self.app.sql("hue", "REFRESH MATERIALIZED VIEW names; ANALYZE").await?;
         self.expect("backup create hue", 0, &[])
@@ -230,7 +230,7 @@ impl Clinic<'_> {
     }
 
     async fn the_rules_of_releases_give_the_same_values(&self, fleet: &Fleet) -> Result<()> {
-        // The archive of 0.2 has no migration file, so this one stays.
+        // The archive of release 0.2 has no migration file, so the test writes one.
         fs::create_dir(self.path("notes"))?;
         let schema = "CREATE TABLE note (id bigint PRIMARY KEY, body text);";
         let migration = self.file("notes/001_note.up.sql", schema)?;

@@ -44,7 +44,7 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     fleet.shutdown().await
 }
 
-/// As after a lazy unmount, whoever is inside the store stays there.
+/// Replaces a store with an empty mount point. As after a lazy unmount, open files and directories keep working.
 pub struct Unmounted {
     mount_point: PathBuf,
     contents: PathBuf,

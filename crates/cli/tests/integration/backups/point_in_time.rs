@@ -19,7 +19,7 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     app.expect(&restore("vinh", "2999-01-01T00:00:00+07:00"), 2, &["in the future"])?;
     app.expect(&restore("vinh", "2026-01-01T00:00:00"), 2, &["no offset or time zone"])?;
 
-    // It is not in the base backup.
+    // `hue` is created after the base backup.
     app.onboard("vn", &["hue"]).await?;
     app.admit("hue", 100).await?;
     let before = app.digest("hue").await?;
@@ -39,7 +39,7 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     drop(neighbour);
     app.expect_digest("vinh", &neighbours).await?;
 
-    // This one is in the base backup, and has not been written to since that time.
+    // `vinh` is in the base backup, and has had no write since `idle`.
     app.expect(&format!("restore vinh --time {idle} --as vinh-copy"), 0, &[])?;
     app.expect_digest("vinh-copy", &neighbours).await?;
 
@@ -82,7 +82,7 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
         app.admit(slug, 7).await?;
         expected.push((slug, app.digest(slug).await?));
     }
-    // Nothing forces it: the agent has these commits archived within about a minute.
+    // Without a forced WAL switch, the agent gets these commits archived within about a minute.
     let segment =
         app.as_superuser("postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn() - 50)").await?;
     app.wait_archived(&segment).await?;
@@ -105,7 +105,7 @@ pub fn restore(slug: &str, time: &str) -> String {
     format!("restore {slug} --time {time} --confirm {slug}")
 }
 
-/// Returns the microsecond before its commit, and that of the commit.
+/// Deletes patients. Returns the time one microsecond before the commit, and the commit time.
 async fn delete_patients(app: &Hospitals<'_>, slug: &str) -> Result<(String, String)> {
     let start = app.as_superuser("postgres", "SELECT pg_current_wal_flush_lsn()").await?;
     let delete = "WITH gone AS (DELETE FROM patient) SELECT pg_current_xact_id()";
@@ -128,7 +128,7 @@ impl Hospitals<'_> {
         Ok(tenant["id"].as_str().context("no id")?.to_owned())
     }
 
-    /// By the clock of the group's primary.
+    /// The current time on the group's primary.
     pub async fn now(&self) -> Result<String> {
         self.as_superuser("postgres", "SELECT to_json(clock_timestamp()) #>> '{}'").await
     }
@@ -137,7 +137,7 @@ impl Hospitals<'_> {
         self.list(slug).await?.summary.and_then(|summary| summary.window).context("no window")
     }
 
-    /// Waits until the present can be restored.
+    /// Waits until the restore window includes the current time.
     pub async fn open_window(&self, slug: &str) -> Result<v1::RestoreWindow> {
         until("a window up to the present", TIMEOUT, async || {
             let window = self.window(slug).await?;
@@ -168,7 +168,7 @@ impl Hospitals<'_> {
         response.into_inner().operation.context("no operation")
     }
 
-    /// A tenant in `vn` with 100 patients, which allows `eu` too.
+    /// Creates a tenant in `vn` that has 100 patients and also allows the region `eu`.
     pub async fn onboard_movable(&self, slug: &str) -> Result<()> {
         let mut order = tenants::order(slug, &format!("{slug}.example"), "vn", "app");
         order.region_policy.get_or_insert_default().allowed.push("eu".to_owned());

@@ -1,4 +1,4 @@
-//! How far a restore by time reaches: after a jump of the clock, a change of key, lost files and a lost group.
+//! Tests which times can be restored after a clock jump, a key change, lost files and a lost group.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -59,7 +59,7 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
     clock.set("+7200").await?;
     until("the agent to notice", TIMEOUT, async || Ok((noticed()? > earlier).then_some(()))).await?;
     app.admit("hue", 1).await?;
-    // In place, because a copy needs a reload, in which libfaketime gives PostgreSQL 15 the real time.
+    // Restore in place. A copy needs a reload, during which libfaketime gives PostgreSQL 15 the real time.
     let just_now = || (jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1)).to_string();
     app.expect(&restore("hue", &just_now()), 0, &["clock jumped", "older or newer"])?;
     app.expect_digest("hue", &before).await?;
@@ -96,7 +96,7 @@ async fn no_time_is_lost_with_a_file_of_the_archiver_or_a_change_of_key() -> Res
                 Ok((fs::read(&path)? == intact).then_some(()))
             })
             .await?;
-            // It wakes PostgreSQL's archiver.
+            // The switch wakes PostgreSQL's archiver.
             switch_wal(&app).await?;
             app.wait_archived(&segment).await?;
             let stored = files_below(&fleet.backup_dir("vn"))?;
@@ -169,7 +169,7 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     fleet.shutdown().await
 }
 
-/// PostgreSQL's programs, with a server that has a clock of its own.
+/// A PostgreSQL installation whose server runs with an adjustable clock offset.
 struct Clock(TempDir);
 
 impl Clock {

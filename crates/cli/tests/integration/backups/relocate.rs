@@ -39,7 +39,7 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     let operation = start_move(&app, "hue", TARGET).await?;
     failpoints.reached().await?;
     only_reads(&app).await.context("frozen")?;
-    // Same number of rows, other contents.
+    // Change the copy's contents but not its row count.
     let staged = on(&fleet, TARGET, "SELECT datname FROM pg_database WHERE datname ~ '_new_'").await?;
     fleet.postgres(TARGET)?.ask(&staged, "UPDATE patient SET sex = 'male' WHERE id = 1").await?;
     failpoints.release()?;
@@ -53,7 +53,7 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     })
     .await?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == TARGET);
-    // The other tenant, with its five roles, and the kept database.
+    // What remains is the other tenant's database and five roles, and the database that the move kept.
     expect_left(&fleet, GROUP, "2|5").await?;
     let before = app.digest("hue").await?;
     app.expect(&format!("group drain {GROUP} --to eu"), 2, &["local", "does not allow"])?;
@@ -171,7 +171,7 @@ async fn under_load(app: &Hospitals<'_>, work: impl AsyncFnOnce() -> Result<()>)
     Ok(())
 }
 
-/// Overrides the read-only default, as some drivers do. Ends with a successful write.
+/// Inserts rows until `is_over` is set and one more insert succeeds. Uses `BEGIN READ WRITE`, as some drivers do.
 async fn write(service: reeve_client::Fleet, is_over: Arc<AtomicBool>) -> Vec<(i64, String)> {
     let mut written = Vec::new();
     for attempt in 0.. {
@@ -198,7 +198,7 @@ async fn on(fleet: &Fleet, member: &str, sql: &str) -> Result<String> {
     fleet.postgres(member)?.ask("postgres", sql).await
 }
 
-/// How many databases and roles of tenants a server has.
+/// Checks how many tenant databases and tenant roles a server has.
 async fn expect_left(fleet: &Fleet, member: &str, expected: &str) -> Result<()> {
     let count = "SELECT count(*), (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
     let found = on(fleet, member, count).await?;

@@ -16,7 +16,7 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     let (before, neighbour) = (app.digest("hue").await?, app.digest("vinh").await?);
     app.expect("backup create hue", 0, &[])?;
     let backup = app.list("hue").await?.backups.pop().context("no backup")?;
-    // Patients, their visits, two notes of which a policy hides one, and the migration's record.
+    // The rows are the patients, their visits, two notes (a policy hides one), and the migration's record.
     ensure!((backup.rows, backup.schema_version) == (203, 1), "{backup:?}");
     app.expect("backup ls hue", 0, &[&backup.id])?;
     app.expect("backup verify hue", 0, &[])?;
@@ -69,7 +69,7 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
     app.expect("tenant delete vinh --confirm vinh", 4, &["hold"])?;
     app.expect("tenant unhold vinh", 0, &[])?;
 
-    // Without its final backup, the tenant stays.
+    // If the final backup fails, the tenant is not deleted.
     let store = app.fleet.backup_dir("vn");
     std::fs::rename(&store, store.with_extension("away"))?;
     app.expect("tenant delete vinh --confirm vinh", 8, &["BACKUP_STORE"])?;

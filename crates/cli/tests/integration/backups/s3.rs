@@ -1,4 +1,4 @@
-//! Backups in a bucket: of SeaweedFS, and of a server that injects faults.
+//! Backups in an S3 bucket, on SeaweedFS and on a server that injects faults.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -31,10 +31,10 @@ async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
         let failed = server.failed();
         server.fail(rule.clone());
         app.back_up("hue").await.with_context(|| format!("{rule:?}"))?;
-        ensure!(server.failed() > failed, "{rule:?} met no request");
+        ensure!(server.failed() > failed, "{rule:?} matched no request");
     }
 
-    // It does not count unless it can be read back.
+    // A backup that cannot be read back fails, and is not listed.
     let backups = app.list("hue").await?.backups;
     app.admit("hue", 1).await?;
     server.fail(Rule::each("GET", "/00000000", Fault::FlipAnswer { byte: 100 }));
@@ -106,14 +106,14 @@ struct SeaweedFs {
 
 impl Drop for SeaweedFs {
     fn drop(&mut self) {
-        // No flag moves these.
+        // SeaweedFS always creates these sockets in /tmp.
         for (service, ports) in SERVICES.iter().zip(self.ports.chunks(2)) {
             let _ = fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{}.sock", ports[1]));
         }
     }
 }
 
-/// Starts it on loopback, with an empty bucket. None if it cannot be installed.
+/// Starts SeaweedFS on loopback with an empty bucket. Returns `None` if it cannot be installed.
 async fn start_seaweedfs(dir: &Path) -> Result<Option<(SeaweedFs, String)>> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tool.sh");
     let tool = Command::new(script).arg("weed").output().await?;

@@ -69,7 +69,7 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     fleet.shutdown().await
 }
 
-/// Holds a lock on a standby as a long dump does, and makes its replay wait for that lock.
+/// Holds a lock on a standby, as a long dump does, and makes WAL replay wait for that lock.
 async fn block_replay(app: &Hospitals<'_>, primary: &str) -> Result<Child> {
     let standby = app.fleet.agents().iter().find(|agent| agent.name() != primary);
     let standby = standby.context("no standby")?.postgres();

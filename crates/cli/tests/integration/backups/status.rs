@@ -1,4 +1,4 @@
-//! What status says of backups, the load before a deletion, times before a deletion, and removing a backup.
+//! Tests backup status, the restore drill before a deletion, restores of a deleted tenant, and `backup rm`.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use super::fixture::{Hospitals, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_tells_what_restores_and_a_deletion_loses_nothing() -> Result<()> {
+async fn status_shows_what_can_be_restored_and_a_deletion_loses_nothing() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     fleet.add_backup_stores(7).await?;

@@ -1,4 +1,4 @@
-//! The test of a store before it is added, and a second store that gets a copy.
+//! A store is tested before it is added, and a second store receives a copy of the first.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -56,7 +56,7 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
         (format!("{} --copy-of vn", app.file("alias")), "the same place as store vn"),
         (format!("s3://backups/vn {}", bucket_flags(app, &careless)?), "ignores conditional writes"),
         (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
-        // Root can write there, but PostgreSQL's user cannot enter. Any other agent cannot write.
+        // An agent that runs as root can write here, but PostgreSQL's user cannot enter. A non-root agent cannot write.
         (folder(app, "closed", 0o500)?.display().to_string(), "Permission denied"),
     ];
     for (store, why) in cases {
@@ -80,7 +80,7 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
         pgbackrest(app, "copy-to", "info").await.map(|info| info.contains("full backup").then_some(()))
     })
     .await?;
-    // The agent would take the next one tomorrow.
+    // Take a base backup by hand, because the agent's next one is a day away.
     pgbackrest(app, "archive", "backup --type=diff --exclude=log/ --exclude=reeve_server.key").await?;
     app.admit("hue", 1).await?;
     let (backed_up, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
@@ -141,7 +141,7 @@ fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Before 2.53, pgBackRest cannot verify a certificate for an address.
+/// The flags that name the bucket. Before 2.53, pgBackRest cannot verify a certificate for an IP address.
 fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
     let flags = super::s3::flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     Ok(format!("{flags} --ca-file {}", server.ca_file().display()))

@@ -1,4 +1,4 @@
-//! A database leaves as a plain dump, and comes in from a dump or a live server with no more rights than a migration has.
+//! Exports a database as a plain dump, and imports dumps and live databases with only a migration's privileges.
 
 use std::fs;
 
@@ -37,7 +37,7 @@ async fn round_trip(app: &Hospitals<'_>) -> Result<()> {
     is_usable_and_isolated(app, "vinh").await
 }
 
-/// Its objects belong to a superuser, and it has no migration history.
+/// Imports a database whose objects belong to a superuser, and which has no migration history.
 async fn from_another_server(app: &Hospitals<'_>) -> Result<()> {
     let source = app.fleet.postgres(SOURCE)?;
     source.ask("postgres", "CREATE DATABASE legacy").await?;
@@ -69,7 +69,7 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
     app.expect(&command, 2, &["line 2", "psql commands"])?;
 
     let source = app.fleet.postgres(SOURCE)?;
-    // The constraint runs the statement while the row is loaded, and not in the source.
+    // The constraint runs the statement only while the row is being loaded, never in the source.
     let while_loading = |statement: &str| {
         format!(
             "CREATE FUNCTION f() RETURNS boolean LANGUAGE plpgsql AS $f$ BEGIN \

@@ -1,4 +1,4 @@
-//! Upgrades a group by moving its tenants to another one, and takes a tenant back.
+//! Upgrades a group by moving its tenants to another group, and moves one tenant back.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,8 @@ use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 const TARGET: &str = "eu-1";
 const UPGRADE: &str = "group upgrade vn-1 --to eu-1";
 
-/// A word that PostgreSQL 16 reserves, an identity that partitions have since 17, and values that a dump quotes.
+/// Covers what changed since PostgreSQL 15: `system_user` is reserved since 16, and partitions inherit identity columns
+/// since 17. It also has `regclass` and `regconfig` values, which a dump quotes.
 const CHANGED_SINCE_15: &str = "CREATE TABLE account (\"system_user\" boolean CHECK (\"system_user\"), t regclass, c regconfig); \
     INSERT INTO account VALUES (true, 'patient', 'english'); \
     CREATE TABLE event (id bigint GENERATED ALWAYS AS IDENTITY, day int) PARTITION BY RANGE (day); \
@@ -78,7 +79,7 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     })
     .await?;
 
-    // A row that breaks a constraint which was never checked against it: only a load finds that.
+    // A row violates a constraint that was never checked against it. Only loading the dump reveals that.
     let broken = "ALTER TABLE patient ADD CONSTRAINT few CHECK (id < 50) NOT VALID; \
         UPDATE pg_constraint SET convalidated = true WHERE conname = 'few'";
     app.as_superuser(&id, broken).await?;

@@ -226,7 +226,7 @@ async fn unmounts_during_writes_and_before_a_new_wal_key_lose_no_time() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
+async fn unarchived_wal_is_dropped_before_it_fills_the_disk() -> Result<()> {
     let dir = tempfile::tempdir()?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
     let disk = SmallDisk::mount(dir.path().join(GROUP), 1_000)?;
@@ -245,7 +245,7 @@ async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
     let first = fleet.postgres(GROUP)?.data_dir().join("pg_wal").join(first);
     let is_reused = async || Ok((!first.exists()).then_some(()));
     reeve_local::until("the space to be reused", Duration::from_secs(60), is_reused).await?;
-    // More than the disk has room for.
+    // Write more WAL than fits on the disk.
     for _ in 0..8 {
         switch_wal(&app).await?;
     }
@@ -257,7 +257,7 @@ async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_given_up() -> Result<()> {
+async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_dropped() -> Result<()> {
     let dir = tempfile::tempdir()?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
     let disk = SmallDisk::mount(dir.path().join(GROUP), 500)?;
@@ -272,7 +272,7 @@ async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_given_up() 
     }
     let began = std::time::Instant::now();
     alert(&app, "WalArchiveStalled").await?;
-    // The next mark would be late only after 50 s.
+    // The backlog must have raised the alert: the agent's next marker commit would be overdue only after 50 s.
     ensure!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
     let status = fleet.postgres(GROUP)?.data_dir().join("pg_wal/archive_status");
     ensure!(status.join(format!("{first}.ready")).exists());
@@ -297,7 +297,7 @@ async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Resul
     let fleet = small_fleet().agent_env("PATH", &path).start().await?;
     let server = Server::start(Options::default()).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    // Before 2.53, pgBackRest cannot verify a certificate for an address.
+    // Before 2.53, pgBackRest cannot verify a certificate for an IP address.
     let flags = super::s3::flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     let ca = server.ca_file();
     let add = format!("backup store add s3://backups/vn --region vn {flags} --ca-file {}", ca.display());
@@ -317,7 +317,7 @@ async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Resul
     fleet.shutdown().await
 }
 
-/// The group's repository is out of reach, as on a mount that is gone.
+/// Makes the group's pgBackRest repository unreachable, as a lost mount would.
 struct Outage(PathBuf);
 
 impl Outage {
@@ -337,7 +337,7 @@ fn repository(fleet: &Fleet) -> Result<PathBuf> {
     Ok(folders.next().context("no repository")??.path())
 }
 
-/// Writes to the tenant, and returns a time after that with its digest.
+/// Writes to the tenant. Returns a time after the write, and the tenant's digest at that time.
 pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
     app.admit("hue", 3).await?;
     Ok((app.now().await?, app.digest("hue").await?))

@@ -1,4 +1,5 @@
-//! Restores a lost group's whole server with real pgBackRest: on an empty group, and into a folder without a registry.
+//! Restores a lost group's entire server with real pgBackRest: onto an empty group, or into a folder without a
+//! registry.
 
 use std::fs;
 use std::io::Write;
@@ -15,7 +16,7 @@ use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
-/// A load would give the table another file.
+/// A physical restore keeps this path, whereas loading a dump would change it.
 const FILE: &str = "SELECT pg_relation_filepath('patient')";
 const TICKET: &str = "SELECT nextval('public.ticket')";
 pub const PATIENTS: &str = "SELECT count(*) FROM patient";
@@ -29,7 +30,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
         app.onboard_movable(slug).await?;
     }
     app.open_window("hue").await?;
-    // After the base backup, so that replay creates it.
+    // This happens after the base backup, so only WAL replay can restore it.
     let database = app.database("hue")?;
     let sequence =
         format!("SET ROLE {database}_ddl; CREATE UNLOGGED SEQUENCE ticket; CREATE UNLOGGED TABLE draft ()");
@@ -100,7 +101,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(delete, 0, &["gives up late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
-    // The recovery stopped too early, and the lost group's last report is older than this time.
+    // A time after the recovery's target can still be restored, although the lost group's last report is older.
     app.expect(&format!("restore hue --time {later} --as hue-later"), 0, &[])?;
     app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;
@@ -192,14 +193,14 @@ fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     Ok(())
 }
 
-/// One that PostgreSQL's user can enter.
+/// Creates a temporary folder that PostgreSQL's user can enter.
 pub fn open_folder() -> Result<TempDir> {
     let folder = tempfile::tempdir()?;
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
     Ok(folder)
 }
 
-/// The first value of a query, from a stopped server that `backup restore-server` has reported.
+/// Runs a query on the stopped server that `backup restore-server` reported, and returns the first value.
 pub fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
     let path = |field: &str| restored[field].as_str().map(Path::new).context("no path");
     let owner = fs::metadata(path("data_dir")?)?;

@@ -11,7 +11,7 @@ use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::webhook;
 
-/// A tenant may be away for a minute, and what is over must be so for half of one.
+/// `TenantsNotReady` fires after a minute, and an alert resolves only after its cause has been gone for 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
@@ -19,10 +19,10 @@ fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
     alerts.iter().find(|alert| alert["kind"] == kind)
 }
 
-/// Waits until the list says so of a kind.
+/// Waits until the alert of this kind satisfies `holds`, and returns it.
 async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     until(what, TIMEOUT, async || {
-        // While nobody leads, nobody answers.
+        // The command fails while there is no leader.
         let seen = admin.json("alert ls --all", 0).ok();
         Ok(seen.and_then(|seen| find(&seen, kind).filter(|one| holds(one)).cloned()))
     })
@@ -30,7 +30,7 @@ async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<()> {
+async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change() -> Result<()> {
     let (url, received) = webhook::listen().await?;
     let fleet = Fleet::builder()
         .regions(["vn"])
@@ -57,21 +57,21 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
 
     let raised = admin.json("alert test --note night", 0)?;
     ensure!(raised["alerts"][0]["kind"] == "Test", "{raised}");
-    alert(&admin, "the test to arrive", "Test", |one| one["told"] == true).await?;
+    alert(&admin, "the test alert to be delivered", "Test", |one| one["told"] == true).await?;
     let (code, output) = admin.code_and_output("alert test")?;
     ensure!(code == Some(4) && output.contains("resolves within a minute"), "{code:?} {output}");
 
-    // A webhook that is away hears of it when it is back, from whoever leads then.
+    // After the webhook's outage, the new leader delivers the alert.
     received.refuse(true);
     let leader = fleet.leader().await?;
     leader.kill9()?;
     postgres.ask("postgres", "CREATE ROLE intruder SUPERUSER").await?;
-    let broken = alert(&admin, "the wall to be told of", "IsolationFindingCritical", |_| true).await?;
+    let broken = alert(&admin, "the isolation alert", "IsolationFindingCritical", |_| true).await?;
     ensure!(broken["subject"] == "vn-1" && broken["severity"] == "critical", "{broken}");
-    ensure!(broken["told"] == false, "it cannot have been told: {broken}");
-    until("the webhook to be asked", TIMEOUT, async || Ok(received.has_refused().then_some(()))).await?;
+    ensure!(broken["told"] == false, "the alert cannot have been delivered: {broken}");
+    until("a delivery attempt", TIMEOUT, async || Ok(received.has_refused().then_some(()))).await?;
     received.refuse(false);
-    alert(&admin, "the webhook to know", "IsolationFindingCritical", |one| one["told"] == true).await?;
+    alert(&admin, "the alert to be delivered", "IsolationFindingCritical", |one| one["told"] == true).await?;
     ensure!(received.of("IsolationFindingCritical") == ["firing"], "{:?}", received.all());
     ensure!(received.of("Test").first().map(String::as_str) == Some("firing"), "{:?}", received.all());
     leader.start()?;
@@ -88,16 +88,17 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     ensure!(code == Some(2) && printed.contains("alert"), "{code:?} {printed}");
 
     postgres.ask("postgres", "DROP ROLE intruder").await?;
-    let over = alert(&admin, "the wall to stand", "IsolationFindingCritical", |one| {
+    let over = alert(&admin, "the alert to resolve", "IsolationFindingCritical", |one| {
         one["resolve_time"] != "" && one["told"] == true
     })
     .await?;
-    ensure!(over["acknowledged_by"] == by, "who looked after it is kept: {over}");
-    let away = alert(&admin, "the tenant to be missed", "TenantsNotReady", |one| one["told"] == true).await?;
+    ensure!(over["acknowledged_by"] == by, "the acknowledgement was lost: {over}");
+    let away = alert(&admin, "the readiness alert", "TenantsNotReady", |one| one["told"] == true).await?;
     ensure!(away["detail"].as_str().is_some_and(|text| text.contains("login refused")), "{away}");
     admin.json("secret rotate cho-ray --leaked", 0)?;
     for kind in ["TenantsNotReady", "IsolationFindingCritical", "Test"] {
-        alert(&admin, "all to be over", kind, |one| one["resolve_time"] != "" && one["told"] == true).await?;
+        alert(&admin, "all alerts to resolve", kind, |one| one["resolve_time"] != "" && one["told"] == true)
+            .await?;
         ensure!(received.of(kind) == ["firing", "resolved"], "{kind}: {:?}", received.all());
     }
     let records = admin.json("audit tail --limit 300", 0)?;

@@ -29,7 +29,7 @@ async fn enroll(fleet: &Fleet, token: &JoinToken) -> Result<TempDir> {
     Ok(folder)
 }
 
-/// One call over a new connection.
+/// Makes one call over a new connection.
 async fn call(nodes: &[String], credentials: &Credentials) -> Result<()> {
     Api::connect(nodes, credentials)?.access().who_am_i(WhoAmIRequest {}).await?;
     Ok(())
@@ -45,7 +45,7 @@ impl Load {
     async fn start(fleet: &Fleet, files: IdentityFiles) -> Result<(Load, reeve_client::Fleet)> {
         let (nodes, rounds) = (fleet.addresses(), Arc::new(AtomicU64::new(0)));
         let service = reeve_client::Fleet::builder().nodes(nodes.clone()).identity(files.clone()).build()?;
-        // One pool for the whole time, as an application that keeps it has.
+        // Keep one pool for the entire test, as an application would.
         let (pool, counted) = (pool(&service, "hue").await?, rounds.clone());
         let task = tokio::spawn(async move {
             loop {
@@ -104,7 +104,7 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     app.expect("ca rotate start", 0, &["the old one issues", "person/lan", "reeve ca sync"])?;
     app.eventually("ca status", |status| status["behind_count"] == 1).await?;
     app.expect("ca rotate switch", 4, &["would cut off", "person/lan"])?;
-    // To the new root, back, and to it again.
+    // Switch to the new root, revert, and switch again.
     for step in ["switch", "revert", "switch", "finish"] {
         sync(&fleet, &lan)?;
         app.eventually("ca status", is_ready).await?;

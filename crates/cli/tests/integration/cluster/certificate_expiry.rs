@@ -61,7 +61,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
             }
         }
     }
-    // The other nodes' proposals are forwarded, so ask each of them.
+    // Followers forward the request to the leader, so try every node.
     for node in fleet.nodes() {
         site.ok(
             &registry("admin-token --name ann --out ann.token").replace("n1", &format!("n{}", node.id()))
@@ -77,7 +77,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     }
     site.follow(others).await?;
 
-    // Each node has exchanged the certificate that it signed itself, and the audit log has all of it.
+    // Each node has replaced its self-issued certificate, and the audit log records every recovery step.
     for node in fleet.nodes() {
         let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
         ensure!(issued == if node.id() == 1 { 1 } else { 2 }, "node {}: {issued}", node.id());
@@ -85,7 +85,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     ensure!(site.audited("admin.recover", "person/ann")? == 4);
     site.ok("reeve audit export audit.jsonl")?;
     site.ok("reeve audit verify audit.jsonl")?;
-    // An operation that was open during the shutdown ends, and new ones run.
+    // An operation that was open during the shutdown finishes, and new ones run.
     let id = rotation["id"].as_str().with_context(|| format!("no id in {rotation}"))?;
     site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
     site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
@@ -214,7 +214,7 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
     Ok(())
 }
 
-/// A folder in which an operator runs commands, and the clock of every program.
+/// An operator's working folder, and the fake clock that all programs share.
 struct Site<'a> {
     fleet: &'a Fleet,
     dir: tempfile::TempDir,
@@ -223,7 +223,7 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// With the folder and the context that `cluster init` leaves.
+    /// Sets up the folder and the context as `cluster init` leaves them.
     fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
         let site = Site { fleet, dir: tempfile::tempdir()?, clock: Clock::new()?, env: Vec::new() };
         symlink(fleet.dir(), site.path("reeve-hospital"))?;
@@ -357,7 +357,7 @@ impl<'a> Site<'a> {
         Ok(IdentityFiles::new(context.cert, context.key, context.ca).credentials()?)
     }
 
-    /// Replaces a person's certificate by one of 8 hours.
+    /// Replaces a person's certificate with one that is valid for 8 hours.
     fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
         let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
         let root = Authority { cert_pem: read("root.crt")?, key_pem: read("root.key")?.into() };

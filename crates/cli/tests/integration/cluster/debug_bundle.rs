@@ -24,7 +24,7 @@ fn reeve(fleet: &Fleet, home: &std::path::Path, words: &[&str]) -> Result<Output
         .output()?)
 }
 
-/// All that is in it, by name.
+/// Returns the name and content of each file in a bundle.
 fn unpack(bytes: &[u8]) -> Result<Vec<(String, String)>> {
     let mut tar = tar::Archive::new(GzDecoder::new(bytes));
     let mut found = Vec::new();
@@ -38,14 +38,14 @@ fn unpack(bytes: &[u8]) -> Result<Vec<(String, String)>> {
     Ok(found)
 }
 
-/// The middle of a PEM: whoever has it has enough.
+/// Returns the middle line of a PEM body, which is enough to detect a leak.
 fn middle(pem: &str) -> String {
     let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
     lines[lines.len() / 2].to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bundle_says_how_the_registry_is_and_keeps_what_is_secret() -> Result<()> {
+async fn a_bundle_has_the_registrys_status_and_no_confidential_data() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
@@ -86,7 +86,7 @@ async fn a_bundle_says_how_the_registry_is_and_keeps_what_is_secret() -> Result<
         }
     }
 
-    // When nobody answers, that is what it says.
+    // When no node responds, the manifest lists the status as missing.
     for node in fleet.nodes() {
         node.kill9()?;
     }

@@ -1,7 +1,7 @@
 //! Runs the commands of docs/guides in order, with the real programs, on one machine.
 //!
-//! What stands for what is in three tables: hosts become ports, `systemctl` becomes this test's own hand, and what needs
-//! root or PostgreSQL is left out, and said.
+//! Each host becomes a set of local ports, and the test starts and stops the processes in place of `systemctl`.
+//! Commands that need root or PostgreSQL are skipped; `LEFT_OUT` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,7 +19,7 @@ use crate::fixtures::guide_steps::{self, Step, WORKSTATION};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
-/// What is left out, and why.
+/// The commands that are skipped, each with the reason.
 const LEFT_OUT: [(&str, &str); 7] = [
     ("sudo systemctl daemon-reload", "needs root and systemd"),
     ("sudo systemctl enable reeve-registry", "needs root and systemd"),
@@ -34,7 +34,7 @@ const LEFT_OUT: [(&str, &str); 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Result<()> {
+async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Result<()> {
     let mut operator = Operator::new()?;
     operator.play("Create the cluster", &[]).await?;
     operator.play("Add a node", &[]).await?;
@@ -45,35 +45,35 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
     operator.play("People's names", &[]).await?;
 
     // One node at a time, the leader last.
-    let leader = operator.status().await?["leader_id"].as_u64().context("nobody leads")?;
+    let leader = operator.status().await?["leader_id"].as_u64().context("no leader")?;
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.chain([leader]) {
         operator.play("Upgrade the registry", &[("n2", &format!("n{id}"))]).await?;
     }
     let after = operator.status().await?;
-    ensure!(after["leader_id"] != leader, "whoever stops hands leadership over: {after}");
+    ensure!(after["leader_id"] != leader, "the leader did not transfer leadership when it stopped: {after}");
 
     operator.play("Add a node", &[("n2", "n4")]).await?;
     operator.play("Replace a node", &[]).await?;
-    ensure!(operator.voters().await? == [2, 3, 4].into(), "the new one is there for the old one");
+    ensure!(operator.voters().await? == [2, 3, 4].into(), "node 4 must replace node 1");
     operator.play("Rejoin a damaged node", &[]).await?;
-    ensure!(operator.voters().await? == [3, 4, 5].into(), "it came back under a new id");
+    ensure!(operator.voters().await? == [3, 4, 5].into(), "the node must rejoin with a new id");
     operator.play("Back up the registry", &[]).await?;
 
     let before = operator.status().await?;
     operator.lose_everything()?;
     let blocks = guide_steps::steps("Recover from total loss")?;
     let second = blocks.iter().position(|step| step.words.starts_with("reeve cluster recover"));
-    let (restore, recover) = blocks.split_at(second.context("the page has no second way")?);
+    let (restore, recover) = blocks.split_at(second.context("the guide lacks `cluster recover`")?);
     operator.carry_out(restore, &[]).await?;
     operator.came_back(&before).await?;
-    // The other way, as if the first had not been there.
+    // Discard the restored cluster, and try the second method.
     operator.lose_everything()?;
     operator.carry_out(recover, &[]).await?;
     operator.carry_out(&[Step::on_workstation("reeve cluster check")], &[]).await?;
     operator.came_back(&before).await?;
 
-    // These need a clock that is two months ahead.
+    // These sections need a clock that is two months ahead, so `certificate_expiry` runs them.
     operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
     ensure!(operator.played == guide_steps::headings(), "{:?} were carried out", operator.played);
     let left_out: BTreeSet<_> = LEFT_OUT.iter().map(|(words, _)| *words).collect();
@@ -84,17 +84,17 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
     Ok(())
 }
 
-/// Somebody who follows the page, with all machines in one folder.
+/// An operator who follows the guides. All machines share one folder.
 struct Operator {
     dir: tempfile::TempDir,
-    /// Of each host: the API, the door for other nodes, probes.
+    /// Each host's API port, peer port and HTTP port.
     ports: BTreeMap<&'static str, [u16; 3]>,
     services: BTreeMap<String, Service>,
     played: BTreeSet<String>,
     left_out: BTreeSet<&'static str>,
 }
 
-/// A node as its machine keeps it.
+/// A node's configuration and process, as systemd would manage them.
 struct Service {
     config: String,
     child: Option<Child>,
@@ -102,7 +102,7 @@ struct Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         if let Some(child) = &mut self.child {
             let _ = child.kill();
             let _ = child.wait();
@@ -123,7 +123,7 @@ impl Operator {
         })
     }
 
-    /// Carries a section out; some words mean others this time.
+    /// Runs a section's commands. `renamed` lists text to replace in them, such as a host name.
     async fn play(&mut self, heading: &str, renamed: &[(&str, &str)]) -> Result<()> {
         let steps = guide_steps::steps(heading)?;
         self.carry_out(&steps, renamed).await.with_context(|| format!("docs/guides, {heading}"))
@@ -154,12 +154,12 @@ impl Operator {
             self.left_out.insert(*left_out);
             return Ok(());
         }
-        ensure!(!words.starts_with("sudo "), "it needs root, and no table of this test has it");
+        ensure!(!words.starts_with("sudo "), "the command needs root, and is not in LEFT_OUT");
         if let Some(config) = in_foreground(words) {
             return self.start(machine, Some(config));
         }
         let (_, stderr) = self.run(machine, words)?;
-        // A restore says how its node is started, and the page says to do so.
+        // A restore prints the command that starts its node, and the guide instructs the operator to run it.
         let begins = "start it with: ";
         let printed = stderr.lines().find_map(|line| line.strip_prefix(begins));
         match printed.filter(|_| !words.starts_with("reeve cluster init")) {
@@ -171,10 +171,10 @@ impl Operator {
         }
     }
 
-    /// Runs what must succeed; what it printed, and what it told beside.
+    /// Runs a command that must succeed. Returns its standard output and standard error.
     fn run(&self, machine: &str, words: &str) -> Result<(String, String)> {
         let programs = reeve_local::registry_program()?;
-        let programs = programs.parent().context("a program stands in a folder")?;
+        let programs = programs.parent().context("the program has no parent folder")?;
         let home = self.dir.path().join(format!("home of {machine}"));
         fs::create_dir_all(&home)?;
         let ran = Command::new("bash")
@@ -191,7 +191,7 @@ impl Operator {
         Ok((out, stderr))
     }
 
-    /// The same words with this machine's addresses.
+    /// Replaces the guides' host addresses with local ones.
     fn here(&self, words: &str) -> String {
         let mut here = words.to_owned();
         for (host, [api, peer, http]) in &self.ports {
@@ -204,7 +204,7 @@ impl Operator {
         here
     }
 
-    /// Keeps a node running: with this configuration, or with the one that it had.
+    /// Starts a node with `config`, or with its previous configuration if that is `None`.
     fn start(&mut self, machine: &str, config: Option<&str>) -> Result<()> {
         let had = self.services.get(machine).map(|service| service.config.clone());
         let config = config.map(str::to_owned).or(had).context("nothing was started there yet")?;
@@ -213,7 +213,7 @@ impl Operator {
         let child = Command::new(reeve_local::registry_program()?)
             .args(["--config", &config])
             .current_dir(self.dir.path())
-            // On the page each node has a machine of its own, and this door of it.
+            // In the guides every node uses the same HTTP port on its own machine. Here each needs a different port.
             .env("REEVE_REGISTRY_LISTEN__HTTP", format!("127.0.0.1:{http}"))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -224,24 +224,24 @@ impl Operator {
         Ok(())
     }
 
-    /// SIGTERM, and an end in peace.
+    /// Sends SIGTERM, and checks that the node exits cleanly.
     async fn stop(&mut self, machine: &str) -> Result<()> {
         let service = self.services.get_mut(machine).context("nothing runs there")?;
         let mut child = service.child.take().context("it is stopped already")?;
         kill_process(Pid::from_child(&child), Signal::TERM)?;
-        let ended = until("the node to leave", TIMEOUT, async || Ok(child.try_wait()?)).await?;
+        let ended = until("the node to exit", TIMEOUT, async || Ok(child.try_wait()?)).await?;
         ensure!(ended.code() == Some(0), "it ended with {ended}");
         Ok(())
     }
 
-    /// A reader looks until it is so: everybody votes, and nothing is wrong.
+    /// Waits until `cluster check` passes and every node is a voter.
     async fn check(&self) -> Result<()> {
-        until("the cluster to be well", TIMEOUT, async || {
+        until("the cluster to be healthy", TIMEOUT, async || {
             self.run(WORKSTATION, "reeve cluster check")?;
             let status = self.status().await?;
             let nodes = status["nodes"].as_array().context("no nodes")?;
             let votes = |node: &Value| node["role"] == "leader" || node["role"] == "follower";
-            ensure!(nodes.iter().all(votes), "not everybody votes yet: {status}");
+            ensure!(nodes.iter().all(votes), "not every node is a voter yet: {status}");
             Ok(Some(()))
         })
         .await
@@ -258,7 +258,7 @@ impl Operator {
         Ok(names.lines().map(str::parse).collect::<Result<_, _>>()?)
     }
 
-    /// All at once: no node runs, and whatever was restored before is gone.
+    /// Kills all nodes, and deletes the folder of any earlier restore.
     fn lose_everything(&mut self) -> Result<()> {
         self.services.clear();
         let restored = self.dir.path().join("reeve-hospital-2");
@@ -271,7 +271,7 @@ impl Operator {
     async fn came_back(&self, before: &Value) -> Result<()> {
         let after = self.status().await?;
         ensure!(after["cluster"] == before["cluster"], "{after}");
-        ensure!(after["cluster_id"] != before["cluster_id"], "it is a new cluster: {after}");
+        ensure!(after["cluster_id"] != before["cluster_id"], "the cluster id must change: {after}");
         let revision = |status: &Value| status["freshness"]["revision"].as_u64();
         ensure!(revision(&after) > revision(before), "{after}\nbegan before\n{before}");
         Ok(())
@@ -281,7 +281,7 @@ impl Operator {
         self.dir.path().join(format!("{machine}.log"))
     }
 
-    /// The last words of every node.
+    /// The last lines of every node's log.
     fn logs(&self) -> String {
         let last = |machine: &String| {
             let text = fs::read_to_string(self.log(machine)).unwrap_or_default();
@@ -293,14 +293,14 @@ impl Operator {
     }
 }
 
-/// The configuration of a node that is to run until it is stopped.
+/// If the command runs a node in the foreground, returns its configuration file.
 fn in_foreground(words: &str) -> Option<&str> {
     let config = words.strip_prefix("reeve-registry --config ")?;
     (!config.contains(' ')).then_some(config)
 }
 
 #[test]
-fn a_section_that_is_not_there_is_said() {
+fn a_missing_section_is_an_error() {
     assert!(guide_steps::steps("Create the cluster").is_ok_and(|steps| steps.len() > 3));
     assert!(guide_steps::steps("Sing").is_err());
 }

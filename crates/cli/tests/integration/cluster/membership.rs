@@ -12,7 +12,7 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program, as the fleet's admin.
+/// Runs `reeve cluster` as the fleet's admin.
 struct Admin<'a> {
     fleet: &'a Fleet,
     home: tempfile::TempDir,
@@ -83,13 +83,13 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     }
     ensure!(admin.json("check", 0)?["passed"] == true);
 
-    let leader = before["leader_id"].as_u64().context("nobody leads")?;
+    let leader = before["leader_id"].as_u64().context("no leader")?;
     let transfer_target = leader % 3 + 1;
     let handed = admin.json(&format!("transfer-leader --to {transfer_target}"), 0)?;
     ensure!(handed["from"] == leader && handed["to"] == transfer_target, "{handed}");
     ensure!(admin.json("status", 0)?["leader_id"] == transfer_target);
 
-    // Whoever is neither: it dies, and from then on the old leader is needed.
+    // Kill the third node. From then on, the quorum needs the former leader.
     let dead = 6 - leader - transfer_target;
     let process = fleet.nodes().iter().find(|node| node.id() == dead);
     process.context("no such node")?.kill9()?;
@@ -103,7 +103,7 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     admin.refused(&format!("remove-node {dead}"), 2, "add --confirm")?;
     admin.refused(&format!("remove-node {dead} --confirm other/{dead}"), 2, "CONFIRMATION_MISSING")?;
     admin.refused("remove-node 77 --confirm x/77", 3, "there is no node 77")?;
-    until("the dead node to count as such", std::time::Duration::from_secs(60), async || {
+    until("the killed node to count as dead", std::time::Duration::from_secs(60), async || {
         let status = admin.json("status", 0)?;
         let silent = node(&status, dead)?["last_heard_ms"].as_u64();
         // A leader that was elected after the kill has never had an answer from it.
@@ -120,18 +120,18 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     Ok(())
 }
 
-/// Ends with the test.
+/// A node that is killed when dropped.
 struct NodeProcess(Child);
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// One of the commands that were printed, as it stands there.
+/// Starts a command exactly as `add-node` printed it.
 fn say(command: &Value) -> Result<Child> {
     let mut words = command.as_str().context("no command")?.split(' ');
     ensure!(words.next() == Some("reeve-registry"), "{command}");
@@ -179,13 +179,13 @@ async fn one_node_is_shown_and_a_second_votes_after_the_two_commands_that_were_p
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides() -> Result<()> {
+async fn followers_forward_leader_transfers_and_node_removals_to_the_leader() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let before = fleet.leader().await?.id();
     let [transfer_target, dead] = [before % 3 + 1, (before + 1) % 3 + 1];
 
-    // Each is asked through a node that does not lead.
+    // Each request goes to a follower.
     let request_transfer = |node: u64, to: u64| {
         let node = at(&fleet, node);
         let request_transfer = v1::TransferLeaderRequest { to_node_id: to, ..Default::default() };
@@ -194,7 +194,7 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
     let refused = request_transfer(transfer_target, 77).await?.expect_err("there is no such node");
     ensure!(info(&refused).reason == Reason::NodeNotFound, "{refused}");
     request_transfer(dead, transfer_target).await??;
-    until("the heir to lead", TIMEOUT, async || {
+    until("the transfer target to lead", TIMEOUT, async || {
         let seen = cluster_at(at(&fleet, dead)?).await?;
         Ok((seen.leader_id == transfer_target).then_some(()))
     })
@@ -202,10 +202,10 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
     request_transfer(before, transfer_target).await??;
     ensure!(
         cluster_at(at(&fleet, before)?).await?.leader_id == transfer_target,
-        "who leads already was asked to lead, and another one does"
+        "a transfer to the current leader changed the leader"
     );
 
-    // The check is the leader's, who alone knows whom it has heard.
+    // The leader checks the quorum, because only it knows when each node last responded.
     at(&fleet, dead)?.kill9()?;
     let remove = |request_id: &str, node: u64, through: u64| {
         let request_transfer = v1::RemoveNodeRequest {
@@ -218,23 +218,23 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
         let node = at(&fleet, through);
         async move { anyhow::Ok(node?.api().cluster().remove_node(request_transfer).await.map(drop)) }
     };
-    until("the dead node to count as such", TIMEOUT, async || {
+    until("the killed node to count as dead", TIMEOUT, async || {
         let seen = cluster_at(at(&fleet, transfer_target)?).await?;
         let silent = seen.nodes.into_iter().find(|node| node.id == dead);
-        let silent = silent.and_then(|node| node.last_heard).context("it was never heard")?;
+        let silent = silent.and_then(|node| node.last_heard).context("the node never responded")?;
         Ok((silent.seconds > 10).then_some(()))
     })
     .await?;
     let removals = [before, transfer_target].map(|through| remove("needed", before, through));
     for refused in futures::future::join_all(removals).await {
-        let refused = refused?.expect_err("nothing could be written any more");
+        let refused = refused?.expect_err("the removal would lose the quorum");
         ensure!(info(&refused).reason == Reason::QuorumAtRisk, "{refused}");
         ensure!(refused.message().contains("only 1 of them"), "{refused}");
     }
     remove("gone", dead, before).await??;
     let seen = cluster_at(at(&fleet, before)?).await?;
     ensure!(!seen.nodes.iter().any(|node| node.id == dead && !node.api_address.is_empty()), "{seen:?}");
-    remove("gone", dead, transfer_target).await?.context("it was said twice, and happened once")?;
+    remove("gone", dead, transfer_target).await?.context("a repeated request must succeed")?;
     Ok(())
 }
 
@@ -261,17 +261,17 @@ fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(admin: &Admi
         let mut blocks = 0;
         for line in lines {
             let line = line?;
-            ensure!(!line.contains('\u{1b}'), "this is no terminal: {line}");
+            ensure!(!line.contains('\u{1b}'), "escape codes in piped output: {line}");
             blocks += usize::from(line.starts_with(begins));
             if blocks == 3 {
                 break;
             }
         }
-        ensure!(blocks == 3, "{form}: it ended after {blocks} looks");
+        ensure!(blocks == 3, "{form}: the watch ended after {blocks} updates");
         let pid = rustix::process::Pid::from_child(&watching);
         rustix::process::kill_process(pid, rustix::process::Signal::INT)?;
         let ended = watching.wait()?;
-        ensure!(ended.code() == Some(0), "{form}: Ctrl-C is how one leaves, and it ended with {ended}");
+        ensure!(ended.code() == Some(0), "{form}: Ctrl-C must exit with 0, but got {ended}");
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Tests of operating the registry cluster.
 
-// Tests.
 pub(crate) mod alerts;
 pub(crate) mod ca;
 pub(crate) mod certificate_expiry;

@@ -1,4 +1,4 @@
-//! Lifecycle events reach webhooks signed and in order, past failing endpoints and changes of the leader.
+//! Lifecycle events reach webhooks signed and in order, despite failing endpoints and leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -102,7 +102,7 @@ impl Receiver {
         own.map(|(_, event)| event.clone()).collect()
     }
 
-    /// Waits until a path has accepted exactly these types about a slug or a group, in this order, without repeats.
+    /// Waits until a path has accepted exactly these event types for a slug or a group, in order. Repeats are ignored.
     async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
         until(&format!("the events of {about} at {path}"), TIMEOUT, async || {
             let (events, mut ids) = (self.events(path), BTreeSet::new());
@@ -182,7 +182,7 @@ async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
     ensure!(data("reeve.tenant.moved")["previous_group"] == "vn-1");
     ensure!(data("reeve.group.failover")["primary"] == "eu-2");
 
-    // Removing the host stops even a replay, which then repeats the same events.
+    // Removing the allowed host stops deliveries, even of a replay. The replay later sends the same events again.
     app.expect("allowed-host rm loopback", 0, &[])?;
     app.expect("webhook test all", 10, &["not an allowed host"])?;
     app.expect("webhook replay all --since 2000-01-01T00:00:00Z", 0, &["11 events"])?;

@@ -1,4 +1,4 @@
-//! An alert leads to its tenant and its runbook, in the CLI and in the console, and is acknowledged there.
+//! An alert links to its tenant and its runbook, and can be acknowledged, in both the CLI and the console.
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Role;

@@ -1,4 +1,4 @@
-//! A tenant's page shows who blocks whom, and frees the tenant.
+//! A tenant's page shows which session blocks which, and lets an operator end the blocking one.
 
 use std::time::{Duration, Instant};
 
@@ -94,7 +94,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     ensure!(!page.contains("Secret"), "{}", text(&page));
     app.expect("tenant activity cho-ray", 0, &["Largest tables", "public.patient"])?;
 
-    // The forms of an earlier session with the same pid, and of an earlier statement.
+    // Submit the forms for an earlier session that had the same pid, and for an earlier statement.
     let cancel = find(&page, "href=\"([^\"]*cancel-statement[^\"]*)")?;
     let end = cancel.replace("cancel-statement", "end-session");
     for (form, field) in [(&end, "session_start"), (&cancel, "statement_start")] {
@@ -110,7 +110,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     Ok(idle.commit().await?)
 }
 
-/// The idle transaction is often a person's.
+/// Ends the session of a personal login, which is a common source of idle transactions.
 async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
     let app = admin.app;
     let mut psql = app
@@ -130,7 +130,7 @@ async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
     let end = find(&page, "href=\"([^\"]*end-session[^\"]*)")?;
     admin.changes(&end, &[], "", &["idle in transaction", "_rw"]).await?;
     ensure!(tokio::time::timeout(TIMEOUT, waiter).await??? == 1);
-    // Closes its input.
+    // Waiting closes psql's input, which makes it exit.
     psql.wait()?;
     Ok(())
 }

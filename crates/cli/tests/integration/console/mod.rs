@@ -259,7 +259,7 @@ async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
     ensure!(!found.contains("tenant.create"), "{}", text(&found));
     admin.sees("/audit?tenant=unknown", 200, &["TENANT_NOT_FOUND"]).await?;
     admin.sees("/compliance?tenant=cho-ray", 200, &["key_age", "Where its data is", "vn-1"]).await?;
-    // The pages show each record once. Each revision has one, and more may arrive meanwhile.
+    // The pages show each audit record once. There is one record per revision, and more may arrive during the check.
     let revision = async || {
         let mut client = admin.app.fleet.api().cluster();
         let cluster = client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner();

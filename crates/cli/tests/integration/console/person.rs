@@ -37,7 +37,7 @@ fn hidden_fields(html: &str) -> Vec<(String, String)> {
     input.captures_iter(html).map(|found| (found[1].to_owned(), unescape(&found[2]))).collect()
 }
 
-/// `fields`, and then the hidden ones that they do not replace.
+/// Returns `fields`, followed by the hidden fields that `fields` does not override.
 fn with_hidden<'a>(fields: &[(&'a str, &'a str)], hidden: &'a [(String, String)]) -> Vec<(&'a str, &'a str)> {
     let hidden = hidden.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let kept = hidden.filter(|(name, _)| fields.iter().all(|(given, _)| given != name));
@@ -61,7 +61,7 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Opens a form and sends it. It must be refused with this text. Returns the page that says so.
+    /// Opens and submits a form, which must be refused with this text. Returns the page with the refusal.
     pub async fn is_refused(&self, path: &str, fields: &[(&str, &str)], expected: &str) -> Result<String> {
         let hidden = hidden_fields(self.console.get(path).await?.body());
         let response = self.console.post(path, &with_hidden(fields, &hidden)).await?;
@@ -70,8 +70,8 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Opens a change's page, reviews it, makes it, and waits for its operation. The CLI must accept the command that the
-    /// review shows. Returns the page that follows.
+    /// Opens a change's page, reviews it, makes it, and waits for its operation.
+    /// The CLI must accept the command that the review shows. Returns the page that follows.
     pub async fn changes(
         &self,
         path: &str,

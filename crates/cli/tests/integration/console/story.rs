@@ -68,7 +68,7 @@ async fn password(fleet: &Fleet) -> Result<String> {
     Ok(service.resolver().get_credential(request).await?.into_inner().password)
 }
 
-/// Returns its id. The node that serves the browser hands the leadership over first, if it has it.
+/// Kills the leader, and returns its id. If the node that serves the browser leads, leadership is transferred first.
 async fn kill_leader(app: &Channel<'_>, serving: &Node) -> Result<String> {
     let leader = until("another node to lead", TIMEOUT, async || {
         let leader = app.fleet.leader().await?.id();

@@ -17,13 +17,13 @@ use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Who is it, and is the way encrypted?
+/// Returns the session's user, and whether the connection uses TLS.
 const WHO: &str = "SELECT current_user || CASE WHEN ssl THEN ' by TLS' ELSE '' END \
     FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
-/// pgbouncer and PostgreSQL refuse to be root; whoever is root lets this one run them.
+/// PgBouncer and PostgreSQL refuse to run as root, so a test that runs as root starts them as this user.
 const UNPRIVILEGED: &str = "postgres";
 
-/// A process that ends with the test, whichever way that ends.
+/// A process that is killed when dropped.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
@@ -33,14 +33,14 @@ impl Drop for ChildGuard {
     }
 }
 
-/// What asks without a client of Reeve's.
+/// A program that connects without a Reeve client library.
 #[derive(Clone, Copy, Debug)]
 enum Program {
     Psql,
     Psycopg,
 }
 
-/// Connects, asks one question, and goes.
+/// Connects, runs one query and prints its first value.
 const PSYCOPG: &str = "import sys, psycopg\n\
     with psycopg.connect(sys.argv[1]) as session: print(session.execute(sys.argv[2]).fetchone()[0])";
 
@@ -52,7 +52,7 @@ fn python() -> Result<PathBuf> {
     Ok(Path::new(String::from_utf8(ran.stdout)?.trim()).join("python/bin/python"))
 }
 
-/// The folder of programs that have no client, and who they are to the fleet.
+/// A folder with the exported configuration files, and the service identity that writes them.
 struct ExportFixture<'a> {
     fleet: &'a Fleet,
     python: PathBuf,
@@ -81,7 +81,7 @@ impl ExportFixture<'_> {
         self.folder.path().join(name)
     }
 
-    /// The program, as the house.
+    /// Builds a `reeve` command that runs as the service `house`.
     fn reeve(&self, words: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
         command
@@ -97,7 +97,7 @@ impl ExportFixture<'_> {
         self.query_with(Program::Psql, to)
     }
 
-    /// What a program is answered to one question; an error when it cannot come in.
+    /// Runs [`WHO`] with this program. Fails if the program cannot connect.
     fn query_with(&self, by: Program, to: &str) -> Result<String> {
         let mut command = match by {
             Program::Psql => Command::new("psql"),
@@ -157,7 +157,7 @@ impl ExportFixture<'_> {
         })
     }
 
-    /// Of the users with fewer rights than `app`, only these can open these tenants through pgbouncer.
+    /// Checks that, apart from `app`, only the `allowed` pairs of user and tenant can connect through PgBouncer.
     fn opens_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
         for user in ["lab", "all", "cho-ray", "other"] {
             for database in ["cho-ray", "bach-mai", "pgbouncer"] {
@@ -173,7 +173,8 @@ impl ExportFixture<'_> {
         Ok(())
     }
 
-    /// Lines added to a written file, a certificate of something else and bad `--user` values are refused.
+    /// Checks that `reeve` overwrites neither an edited file nor a foreign certificate, and refuses bad
+    /// `--user` values.
     fn keeps_what_was_added(&self) -> Result<()> {
         for (verb, named, edited, added) in [
             ("service-file", "once.conf", "once.conf", "[mine]\nhost=db.example\n"),
@@ -194,7 +195,7 @@ impl ExportFixture<'_> {
         Ok(())
     }
 
-    /// pgbouncer, as its manual says, with Reeve's part taken in.
+    /// Starts PgBouncer with a configuration that includes the file that Reeve writes.
     fn pgbouncer(&self) -> Result<ChildGuard> {
         let (ini, users) = (self.path("pgbouncer.ini"), self.path("users.txt"));
         let names = ["app", "lab", "all", "cho-ray", "other"];
@@ -246,7 +247,7 @@ fn text(ran: &Output) -> String {
     String::from_utf8_lossy(&[ran.stdout.as_slice(), ran.stderr.as_slice()].concat()).into_owned()
 }
 
-/// Gives it to whoever runs pgbouncer.
+/// Makes PgBouncer's user the owner of the path.
 fn give_away(path: &Path) -> Result<()> {
     if is_root() {
         let id = |flag| -> Result<u32> {
@@ -258,7 +259,7 @@ fn give_away(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The processes that hold a tenant's credential, and whether they are behind.
+/// The processes that hold a tenant's credential, each with the oldest version that it holds.
 fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
     let seen = admin.json(&format!("secret age {slug} --clients"), 0)?;
     let clients = seen["credentials"][0]["clients"].as_array().cloned().unwrap_or_default();
@@ -267,7 +268,7 @@ fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing() -> Result<()> {
+async fn programs_without_a_client_follow_a_rotation_without_a_failed_connection() -> Result<()> {
     let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;
@@ -275,7 +276,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     ensure!(onboard(&fleet, "bach-mai").await?.state() == State::Done);
     let first = format!("{}_a by TLS", made.tenant_id);
 
-    // Who may not read a password writes none, and is told who may.
+    // An admin may not read passwords, so no file is written, and the error names the role that may.
     let none = tempfile::tempdir()?;
     let file = none.path().join("pg_service.conf");
     let (code, output) = admin.code_and_output(&format!("service-file {}", file.display()))?;
@@ -302,7 +303,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     };
     let _service = keep("service-file", "pg_service.conf", None)?;
     fs::create_dir_all(house.path("run"))?;
-    // They are pgbouncer's, and stay so however often they are written.
+    // PgBouncer's user owns these files, and must still own them after each rewrite.
     for file in ["reeve.ini", "reeve.ini.crt"] {
         fs::write(house.path(file), "")?;
     }
@@ -322,7 +323,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     })
     .await?;
     let again = house.reeve("service-file --watch").arg(house.path("pg_service.conf")).output()?;
-    ensure!(again.status.code() == Some(4), "two keep one file: {}", text(&again));
+    ensure!(again.status.code() == Some(4), "two processes watch one file: {}", text(&again));
     let _bouncer = house.pgbouncer()?;
     until("pgbouncer", TIMEOUT, async || Ok(house.psql(&house.through_pgbouncer("cho-ray")).ok())).await?;
     let ways = ["service=cho-ray".to_owned(), house.through_pgbouncer("cho-ray")];
@@ -334,7 +335,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     house.survives_an_aborted_login("bach-mai")?;
     house.opens_only(&[("lab", "cho-ray"), ("all", "bach-mai")])?;
 
-    // While the leader dies and the password changes, everybody who comes comes in.
+    // Every connection succeeds while the leader is killed and the password is rotated.
     let leader = fleet.leader().await?;
     leader.kill9()?;
     let is_over = AtomicBool::new(false);
@@ -355,14 +356,14 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         is_over.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
         for comer in comers {
-            let Ok(came) = comer.join() else { bail!("a thread broke") };
+            let Ok(came) = comer.join() else { bail!("a thread panicked") };
             let came = came?;
-            ensure!(!came.is_empty(), "somebody never came");
+            ensure!(!came.is_empty(), "a program never connected");
             all.extend(came);
         }
         let rotated = rotated?;
         ensure!(rotated["state"] == "done", "{rotated}");
-        // Nobody was waited for in vain: each file said that nothing older is in use.
+        // The rotation did not wait out its grace period: both file writers acknowledged the new credential.
         let steps = rotated["steps"].as_array().cloned().unwrap_or_default();
         let drained = steps.iter().find(|step| step["name"] == "drain_clients");
         let proof = drained.map(|step| step["proof"].to_string()).unwrap_or_default();
@@ -372,12 +373,12 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     leader.start()?;
     let second = format!("{}_b by TLS", made.tenant_id);
     for who in [&first, &second] {
-        ensure!(came.contains(who), "nobody came as {who}: {came:?}");
+        ensure!(came.contains(who), "no program connected as {who}: {came:?}");
     }
     for (by, way) in all() {
         ensure!(house.query_with(by, way)? == second, "{by:?}, {way}");
     }
-    // Nobody was waited for in vain: each file said that nothing older is in use.
+    // Both file writers report that they hold only the new credential.
     let held = holders(&admin, "cho-ray")?;
     let is_file = |instance: &str| instance.starts_with("file-");
     ensure!(
@@ -387,20 +388,20 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
 
     let (code, output) = admin.code_and_output("tenant delete bach-mai --confirm bach-mai")?;
     ensure!(code == Some(0), "{output}");
-    until("the service to go", TIMEOUT, async || {
+    until("the service entry to be removed", TIMEOUT, async || {
         Ok(house.psql("service=bach-mai").err().filter(|error| error.to_string().contains("not found")))
     })
     .await?;
-    until("pgbouncer's database to go", TIMEOUT, async || {
+    until("pgbouncer's database to be removed", TIMEOUT, async || {
         let refused = house.psql(&house.through_pgbouncer("bach-mai")).err();
-        // Its rules go with it, and pgbouncer checks those first.
+        // The tenant's HBA rules are removed too, and PgBouncer checks those before it looks up the database.
         let is_listed = fs::read_to_string(house.path("reeve.ini"))?.contains("bach-mai");
         Ok(refused.filter(|error| !is_listed && error.to_string().contains("connection to server")))
     })
     .await?;
     ensure!(house.psql("service=cho-ray")? == second);
 
-    // Without --user, a tenant is open to the user of its name.
+    // Without --user, each tenant admits the user that has the tenant's name.
     drop(ini);
     let rewritten = house.reeve("pgbouncer-ini").arg(house.path("reeve.ini")).output()?;
     ensure!(rewritten.status.success(), "{}", text(&rewritten));

@@ -67,7 +67,7 @@ struct Dev {
 }
 
 impl Dev {
-    /// Returns it with its banner.
+    /// Starts `reeve dev`, and returns the process and its banner.
     fn start(mut command: Command) -> Result<(Dev, String)> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let output = BufReader::new(child.stdout.take().context("no output")?);

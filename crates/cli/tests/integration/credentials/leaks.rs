@@ -20,11 +20,11 @@ use crate::fixtures::leak_scan::{
     CapturedOutput, Secrets, files, is_guarded, number, unpacked, ways, written,
 };
 
-/// Everything that a program would say when somebody looks for a fault. Of HTTP/2 each frame once: at `trace` its library
-/// says a hundred lines more of it, nothing else of what is in it, and no log could be searched any more.
+/// The most verbose log filter. `h2` stays at `debug`, which logs each frame once: at `trace` it adds a hundred lines
+/// per frame without more of its content, and the logs become too large to search.
 const LOUD: &str = "trace,h2=debug";
 
-/// The programs, the registry's behind a script: it keeps what the first node is founded on, which that node wipes.
+/// Wraps the registry in a script that copies the bootstrap file to `kept` before the first node wipes it.
 fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     let found = Binaries::find()?;
     let text = format!(
@@ -39,7 +39,7 @@ fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     Ok(Binaries { registry: script, ..found })
 }
 
-/// What every process of the fleet was started with; and none may leave its memory behind.
+/// Returns the arguments and environment of each of the fleet's processes, and checks that none can dump core.
 fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
     let mut captured = Vec::new();
     let mut ours = Vec::new();
@@ -57,7 +57,7 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
         let core = core.context("no such limit")?;
         ensure!(
             core.split_whitespace().filter(|word| *word == "0").count() == 2,
-            "{line} may write its memory to a file: {core}"
+            "{line} may dump core: {core}"
         );
         for part in ["cmdline", "environ"] {
             captured.push(CapturedOutput {
@@ -77,7 +77,7 @@ async fn page(address: &str) -> Result<CapturedOutput> {
     Ok(CapturedOutput { whence: format!("metrics of {address}"), bytes })
 }
 
-/// The password in force, as a service is given it.
+/// Fetches the tenant's current password as a service, and adds it to `secrets`.
 async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Result<()> {
     let tenant = tenants::wait_resolved(service, domain).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
@@ -87,7 +87,7 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
     let name = format!("password {domain} v{}", given.version);
     secrets.add(name, given.password.as_bytes(), &[])?;
 
-    // Turned away with the right name and a wrong password, which is near the right one.
+    // Log in with the right role and the reversed password. The wrong password must not be logged either.
     let write = tenant.write().cloned().context("nowhere to write")?;
     let wrong: String = given.password.chars().rev().collect();
     let options = PgConnectOptions::new_without_pgpass()
@@ -98,11 +98,11 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
         .password(&wrong)
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert_from_pem(tenant.server_ca_pem().as_bytes().to_vec());
-    ensure!(options.connect().await.is_err(), "a wrong password lets in");
+    ensure!(options.connect().await.is_err(), "a wrong password was accepted");
     secrets.add(format!("wrong password {domain} v{}", given.version), wrong.as_bytes(), &[])
 }
 
-/// Every private key that the fleet has on disk: at home where it was found, and readable by its owner alone.
+/// Adds every private key on the fleet's disk to `secrets`, and checks that only its owner can read its file.
 fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     let mut known = 0;
     for path in files(dir)? {
@@ -126,7 +126,7 @@ fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     secrets.add("the root of all sealing", &root, &["/root.key"])
 }
 
-/// The tokens that nodes and agents came in with, which lie where their programs were given them.
+/// Adds the join tokens of nodes and agents to `secrets`. Each may appear only in its own token file.
 fn tokens(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     let mut known = 0;
     for path in files(dir)?.iter().filter(|path| path.ends_with("token")) {
@@ -140,7 +140,7 @@ fn tokens(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     Ok(())
 }
 
-/// This process is a service, too: it is given passwords, and logs all that a client does.
+/// Writes this process's log to a file. The test acts as a service, so the client library's log is searched too.
 fn log_as_a_service(file: &Path) -> Result<()> {
     tracing_subscriber::fmt()
         .with_ansi(false)
@@ -151,26 +151,26 @@ fn log_as_a_service(file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Of what was said, that from places whose names have this in them: all of it as text.
+/// Concatenates the captured output of every source whose name contains `whence`.
 fn text_of(captured: &[CapturedOutput], whence: &str) -> String {
     let from_there = captured.iter().filter(|one| one.whence.contains(whence));
     from_there.map(|one| String::from_utf8_lossy(&one.bytes)).collect()
 }
 
-/// Where an agent shows its metrics.
+/// The address of an agent's metrics endpoint.
 fn http_address(agent: &Agent) -> Result<String> {
     let settings: toml::Table = toml::from_str(&fs::read_to_string(agent.config())?)?;
     let address = settings["http"]["listen"].as_str();
-    Ok(address.context("it has no door")?.to_owned())
+    Ok(address.context("the agent has no HTTP listener")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
+async fn no_secret_appears_outside_its_own_file() -> Result<()> {
     let home = tempfile::tempdir()?;
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755))?;
     let dir = home.path().join("fleet");
     log_as_a_service(&home.path().join("service.log"))?;
-    // Where programs may lie, and nothing is looked for.
+    // This folder allows executables, and is not searched.
     let aside = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let founded_on = aside.path().join("bootstrap.json");
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
@@ -195,7 +195,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
             bytes: [ran.stdout, ran.stderr].concat(),
         });
         let code = ran.status.code();
-        // What is asked for and is not there is said as well.
+        // The commands with `nowhere` fail on purpose, so that error output is searched too.
         ensure!(words.contains("nowhere") || code == Some(0), "{words} ended with {code:?}");
         Ok(())
     };
@@ -213,7 +213,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     secrets.add_token("a token that is shown twice", &spent, &[])?;
     for is_good in [true, false] {
         let shown = join::enroll(&fleet.addresses(), &spent, &KeyRequest::generate()?).await;
-        ensure!(shown.is_ok() == is_good, "a token is good once");
+        ensure!(shown.is_ok() == is_good, "a token must work exactly once");
     }
     let service = fleet.service_client("ehr", &[]).await?;
     service.ready().await?;
@@ -260,7 +260,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     captured.extend(unpacked(&bundle)?);
     captured.extend(written(home.path())?);
     let bytes: usize = captured.iter().map(|one| one.bytes.len()).sum();
-    println!("{} secrets, {} things said, {} MB", secrets.all.len(), captured.len(), bytes >> 20);
+    println!("{} secrets, {} outputs, {} MB", secrets.all.len(), captured.len(), bytes >> 20);
     secrets.verify(&captured)?;
     let log = text_of(&captured, "/service.log");
     ensure!(log.contains("pool{tenant="), "the service logged no pool");
@@ -268,7 +268,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     ensure!(log.contains("password authentication failed"), "PostgreSQL logged no wrong password");
     ensure!(!log.contains("SCRAM-SHA-256$"), "PostgreSQL logged a verifier");
 
-    // The search finds what is there, in every way of writing it.
+    // Check that the search finds a planted secret in each encoding.
     let (name, (secret, _)) = secrets.all.first_key_value().context("no secret")?;
     for way in ways(secret) {
         let planted = CapturedOutput {

@@ -31,7 +31,7 @@ CREATE OR REPLACE FUNCTION admitted() RETURNS bigint LANGUAGE sql SECURITY DEFIN
 async fn a_login_is_one_principals_and_can_do_only_what_it_is_for() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
-    // It expires while the next case runs.
+    // This login expires while the next case runs.
     let short = Login::reader_for(fleet.api(), "vinh", 25).await?;
     let mut expiring = short.session(fleet.postgres(GROUP)?).await?;
     only_reads(&app).await.context("read-only")?;
@@ -125,7 +125,7 @@ impl Login {
         PgConnection::connect_with(&options).await
     }
 
-    /// Waits until this server admits it.
+    /// Waits until this server accepts the login, and returns the session.
     pub(crate) async fn session(&self, postgres: &Postgres) -> Result<PgConnection> {
         until(&format!("a session of {}", self.record.role), TIMEOUT, async || {
             Ok(Some(self.connect(postgres, &self.record.tenant_id).await?))
@@ -325,7 +325,7 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     app.expect("db-login ls", 0, &["no open logins"]).map(drop)
 }
 
-/// The operator has asked for an hour in vinh.
+/// Expects that the operator has already requested an hour of access to `vinh`.
 async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
     ensure!(Login::reader_for(operator, "vinh", 90_000).await.is_err());
     let listed = app.admin.json("approval ls", 0)?;
@@ -343,7 +343,7 @@ async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
     let login = Login::reader(operator, "vinh").await?;
     let mut session = login.session(app.fleet.postgres(GROUP)?).await?;
     ensure!(ask(&mut session, "SELECT count(*) FROM (TABLE patient LIMIT 1) p").await == "1");
-    ensure!(Login::reader(operator, "vinh").await.is_err(), "it was used twice");
+    ensure!(Login::reader(operator, "vinh").await.is_err(), "the approval was used twice");
     app.expect(&format!("db-login revoke {}", login.record.id), 0, &[]).map(drop)
 }
 

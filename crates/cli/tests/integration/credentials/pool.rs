@@ -102,7 +102,7 @@ impl Pod<'_> {
         Ok(pool)
     }
 
-    /// The grace period is longer than the command's timeout, so the pool must acknowledge.
+    /// The grace period exceeds the command's timeout, so the rotation ends in time only if the pool acknowledges it.
     async fn rotate(&self, app: &Channel<'_>, next_login: &str) -> Result<()> {
         let errors = self.lines("error ")?;
         app.expect("secret rotate cho-ray", 0, &[])?;

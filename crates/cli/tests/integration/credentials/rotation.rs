@@ -31,7 +31,7 @@ async fn write(service: &Service, domain: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()> {
+async fn a_manual_rotation_reaches_the_credentials_holders() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     onboard(&fleet, "cho-ray").await?;
@@ -54,7 +54,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
         "{held}"
     );
 
-    // A leaked one ends at once, also for a client that is in the middle of something.
+    // A leaked credential is revoked at once, even for a client with an open transaction.
     let tenant = tenants::wait_resolved(&service, "cho-ray.example").await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     let mut inside = pool.begin().await?;
@@ -63,7 +63,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
     let steps: Vec<&str> =
         ended["steps"].as_array().into_iter().flatten().filter_map(|s| s["name"].as_str()).collect();
     ensure!(steps == ["prepare_login", "publish_credential", "retire_login"], "{steps:?}");
-    ensure!(sqlx::query("SELECT 1").execute(&mut *inside).await.is_err(), "the session goes on");
+    ensure!(sqlx::query("SELECT 1").execute(&mut *inside).await.is_err(), "the session was not ended");
     drop(inside);
     until("the service to follow", TIMEOUT, async || Ok(write(&service, "cho-ray.example").await.ok()))
         .await?;
@@ -85,7 +85,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_schedule_changes_what_is_old_and_services_follow() -> Result<()> {
+async fn old_credentials_are_rotated_on_schedule_and_services_follow() -> Result<()> {
     let settings: toml::Table =
         toml::from_str("[rotation]\nevery_ms = 10000\ngrace_ms = 60000\nat_once = 1")?;
     let fleet = Fleet::builder()

@@ -135,7 +135,7 @@ async fn moves(superuser: bool) -> Result<()> {
     write(&app, "hue", "An").await?;
     let (login, id) = (kept_login(&app, "hue").await?, external.id("hue")?);
 
-    // A frozen tenant has no session, and a move fails if the tenant was opened meanwhile.
+    // Freezing the tenant ends its sessions. The move fails if the tenant is reopened while it runs.
     let mut session = login.connect().await?;
     failpoints.set("load_database forward before")?;
     let moving = app.admin.command(&format!("tenant move hue --to {OWN_GROUP} --offline --timeout 120s"));

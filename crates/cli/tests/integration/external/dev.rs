@@ -62,7 +62,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
         user.run(r#"timeout -s INT 3 psql "$(reeve url acme)" -c 'SELECT pg_sleep(100)' || true"#)?;
     expect(&cancelled, &["canceling statement due to user request"])?;
 
-    // A restore leaves a second database and further roles, and a person's login one more.
+    // A restore leaves a second database and more roles, and a personal login adds another role.
     user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
     expect(&user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?, &["Lan"])?;
     ensure!(before.is_subset(&server.objects().await?), "an object of the user's has changed");

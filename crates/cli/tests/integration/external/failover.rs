@@ -1,4 +1,4 @@
-//! One address leads to another server: a promoted replica, or a server of a later major version.
+//! An external group's address starts to point at another server: a promoted replica, or a later major version.
 
 use std::path::Path;
 use std::process::Command;

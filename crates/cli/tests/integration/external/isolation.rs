@@ -11,10 +11,10 @@ use super::life_cycle::{NO_CONNECT, is_refused, kept_login};
 use super::{Channel, External, Options, REGION, TIMEOUT};
 
 const FOUND: i32 = 10;
-/// Another cluster's tenant, as far as its names go.
+/// An id that looks like a tenant of another cluster.
 const STRANGER: &str = "t_0123456789ab";
 
-/// What a provider and its other customers have, as a database and a statement. All of it is a finding on an own server.
+/// Objects of the provider and its other customers, as (database, statement). An own group would report them all.
 const FOREIGN: [(&str, &str); 8] = [
     (
         "postgres",
@@ -38,7 +38,8 @@ const FOREIGN: [(&str, &str); 8] = [
     ("postgres", "ALTER DATABASE template0 ALLOW_CONNECTIONS false"),
 ];
 
-/// A database, a statement, the finding, and the statement that undoes it. Empty: the agent repairs it.
+/// Each has a database, a statement, the finding, and the SQL that undoes it.
+/// The last is empty if the agent repairs it.
 const VIOLATIONS: [[&str; 4]; 13] = [
     ["postgres", "GRANT CONNECT ON DATABASE {b} TO billing", "F1 database {b}: CONNECT to billing", ""],
     [
@@ -85,7 +86,7 @@ const VIOLATIONS: [[&str; 4]; 13] = [
     ],
 ];
 
-/// `isolation` has the lines of the agent's table of that name.
+/// `isolation` is the content of the `[isolation]` table in the agent's configuration.
 async fn start(options: Options, isolation: &str) -> Result<External> {
     let settings = format!("[isolation]\n{isolation}\n[health]\nevery_s = 1");
     let builder = Fleet::builder().direct().agent_settings(toml::from_str(&settings)?);
@@ -149,7 +150,7 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     is_refused(&login, NO_CONNECT).await?;
     let closed = ["not checked: escapes", "refused (42501): another tenant's database"];
     app.expect("isolation scan vinh -o json", 0, &closed)?;
-    // In one transaction, because a repair also removes what was added after the round that reported.
+    // Use one transaction per database. Otherwise a repair could remove a violation before any round has reported it.
     for database in ["postgres", "{a}", "{b}"] {
         let here = VIOLATIONS.iter().filter(|one| one[0] == database);
         let script = here.map(|one| one[1]).collect::<Vec<_>>().join("; ");
@@ -269,7 +270,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     let disable = format!("ALTER ROLE {kon_tum}_a NOLOGIN PASSWORD '{registrys}'");
     provider.sql("postgres", &disable).await?;
 
-    // The server comes back without two logins, as a replica would that was behind.
+    // The server comes back without two logins, as a lagging replica would after its promotion.
     let agent = external.fleet.agent(super::AGENT)?;
     agent.pause();
     let lose = format!("ALTER ROLE {hue}_a NOLOGIN PASSWORD NULL; ALTER ROLE {vinh}_a NOLOGIN");

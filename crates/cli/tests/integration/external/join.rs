@@ -189,7 +189,7 @@ async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_
     site.invite("one", &from_file, 0, &["as its acting agent"])?;
     ensure!(files_with(site.dir.path(), "PRIVATE KEY")?.is_empty());
 
-    // One token outlasts all of these refusals.
+    // None of these refusals uses up the token.
     site.join("one", 1, &["cannot read the account's password"])?;
     fs::write(&password_file, format!("{password} \n"))?;
     site.join("one", 1, &["the password is wrong", "ends with a space"])?;

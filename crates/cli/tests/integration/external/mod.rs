@@ -64,7 +64,7 @@ impl External {
         External::start_with(options, Fleet::builder().direct()).await
     }
 
-    /// The same from a builder that has settings, variables or fault proxies.
+    /// Like `start`, with a builder that has settings, environment variables or fault proxies.
     pub async fn start_with(options: Options, builder: Builder) -> Result<External> {
         let provider = Provider::start(provider::Options {
             superuser: options.superuser,

@@ -1,4 +1,4 @@
-//! What a provider does to its server: read-only for a while, a restart, another password or CA, another server.
+//! Tests provider-side events: a read-only period, a restart, a changed password or CA, and a replaced server.
 
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     .await?;
     expect_names(&app, "hue", "An").await?;
 
-    // Without its marks, this server is what an empty one at the same address would be.
+    // Without its marker roles, this server looks like an empty one at the same address.
     let mark = provider.sql("postgres", "SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'").await?;
     let (owner, canary) = (mark.replace("mark", "owner"), mark.replace("mark", "canary"));
     let rename = async |from: &str, to: &str| {

@@ -1,4 +1,4 @@
-//! What cannot work on an external group is refused at once, and is never shown as passed.
+//! Features that cannot work on an external group are refused at once, and their checks never show as passed.
 
 use std::net::TcpListener;
 
@@ -11,7 +11,7 @@ use super::{AGENT, Channel, External, Options, PATIENT, SPARE, TIMEOUT};
 use crate::migrations::fixture::all_of;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_work_is_refused_with_its_reason_and_shown_as_the_providers() -> Result<()> {
+async fn unsupported_features_are_refused_with_a_reason_and_attributed_to_the_provider() -> Result<()> {
     let options = Options { spare: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = external.app(&["acme"]).await?;

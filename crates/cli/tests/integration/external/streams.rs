@@ -92,7 +92,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
         (migrated, writer.join().unwrap())
     });
     migrated.and(written)?;
-    // A login can write a marker, and it means nothing.
+    // A tenant's login can write a marker, but the stream ignores it.
     let as_application = "SELECT add_day(1); UPDATE bill SET id = 3; \
         SELECT pg_logical_emit_message(true, 'reeve_cdc', 'visit'::regclass::oid::text)";
     sqlx::raw_sql(as_application).execute(&pool).await?;
@@ -119,7 +119,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     sqlx::raw_sql("INSERT INTO person VALUES (2, 'Vinh', 'classified-2')").execute(&pool).await?;
     let has_two = async || Ok((masked.replica(&id).rows("public.person").len() == 2).then_some(()));
     until("the masked rows", TIMEOUT, has_two).await?;
-    // Both streams are behind: their agent finds the tables as they are after all of this.
+    // Both streams lag, so their agent sees the tables only as they are after all of these changes.
     for stream in [&stream, &masked_stream] {
         app.expect(&format!("cdc pause {stream}"), 0, &[])?;
     }
@@ -165,7 +165,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
     let create = format!("cdc create hue --to {} --tables visit", consumer.url());
     let provider = |sql: &'static str| it.provider.sql("postgres", sql);
 
-    // Another cluster's slot, and others that leave one free.
+    // Create another cluster's slot, and enough other slots that only one is free.
     let foreign = "SELECT pg_create_logical_replication_slot('reeve_cdc_000000000001_1', 'pgoutput')";
     provider(foreign).await?;
     provider("SELECT pg_create_physical_replication_slot('other_' || n) FROM generate_series(1, 8) AS n")

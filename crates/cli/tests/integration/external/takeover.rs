@@ -42,7 +42,7 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     app.expect("secret rotate vinh", 0, &[])?;
     write(&app, "vinh", "Binh").await?;
 
-    // The frozen agent is about to create roles. It wakes up after the tenant has come and gone.
+    // The frozen agent is about to create roles. It wakes up after the tenant has been created and deleted.
     fleet.agent(AGENT)?.start()?;
     failpoints.set("create_roles forward before")?;
     let order = tenants::order("late", "late.example", REGION, "app");
@@ -67,7 +67,7 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     ensure!(external.provider.sql("postgres", &roles).await?.is_empty());
     acts(fleet, AGENT).await?;
 
-    // A rotation that is cut between setting the password and trying it.
+    // Interrupt a rotation after it has set the password and before it has tested it.
     failpoints.set("prepare_login forward set")?;
     app.expect("secret rotate dalat --no-wait", 0, &[])?;
     failpoints.reached().await?;

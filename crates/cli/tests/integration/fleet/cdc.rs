@@ -23,7 +23,7 @@ const PASSWORD: &str = "password-in-the-url";
 const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
+async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", SCHEMA)]).await?;
     app.onboard("vn", &["hue"]).await?;
@@ -125,7 +125,7 @@ impl Sink {
         Ok(sink)
     }
 
-    /// Of the requests that have this text.
+    /// Counts the requests that contain this text.
     pub(super) fn count(&self, text: &str) -> usize {
         self.requests.lock().iter().filter(|(_, body)| body.contains(text)).count()
     }
@@ -134,7 +134,7 @@ impl Sink {
         until(text, TIMEOUT, async || Ok((self.count(text) >= count).then_some(()))).await
     }
 
-    /// As Standard Webhooks specifies.
+    /// Checks the signatures as Standard Webhooks specifies.
     fn is_signed_with(&self, secret: &str) -> Result<()> {
         let key = webhook::secret_key(secret).context("the secret is malformed")?;
         for (headers, body) in self.requests.lock().iter() {

@@ -1,4 +1,4 @@
-//! `reeve cdc set`, dry runs and last events, against real PostgreSQL and HTTP sinks.
+//! Tests `reeve cdc set`, dry runs and a stream's final event, against real PostgreSQL and HTTP sinks.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::consumer::{Consumer, Replica};
@@ -45,7 +45,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     ensure!(pseudonym.is_string() && pseudonym != "An", "{visits:?}");
     ensure!(sink.received().last_request.0["authorization"] == format!("Bearer {TOKEN}"));
 
-    // A refused edit leaves everything as it was, also what needs no check.
+    // A refused edit changes nothing, not even its parts that need no check, such as the secret.
     app.expect("cdc set hue --add-tables invoice", 2, &["masked stream"])?;
     app.expect("cdc set hue --remove-tables visit", 2, &["no table would be left"])?;
     let set = format!("cdc set hue --add-tables invoice --mask {}", rules("")?);

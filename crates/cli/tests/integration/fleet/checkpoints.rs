@@ -128,7 +128,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let verify = format!("audit verify {bucket} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;
 
-    // A change during one checkpoint is followed by a second. A third would have signed nothing but their records.
+    // A change during a checkpoint causes a second one. A third in a row would sign only the checkpoints' own records.
     tokio::time::sleep(std::time::Duration::from_secs(4)).await;
     let tail = app.admin.json("audit tail --limit 1000", 0)?;
     let records = tail["records"].as_array().context("no records")?;
@@ -136,7 +136,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     ensure!(records.iter().any(is_checkpoint), "{tail}");
     ensure!(!records.windows(3).any(|three| three.iter().all(is_checkpoint)), "{tail}");
 
-    // A day later, the first change brings a checkpoint and the expiry.
+    // A day later, the first change triggers a checkpoint and the expiry.
     let later = [
         ("LD_PRELOAD", libfaketime()?.display().to_string()),
         ("FAKETIME", "+25h".to_owned()),

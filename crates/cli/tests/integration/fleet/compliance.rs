@@ -1,4 +1,4 @@
-//! The compliance report follows a real fleet: what is missing fails, and passes once it is there.
+//! The compliance report reflects a real fleet: a check fails while its requirement is unmet, and then passes.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ fn result<'a>(tenant: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
+async fn the_report_shows_which_checks_pass_and_who_had_access() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).start().await?;
     let folder = tempfile::tempdir()?;
     {

@@ -1,4 +1,4 @@
-//! A tenant that requires encryption at rest stays on attested members, and a new standby gets no copy before that.
+//! A tenant that requires encryption at rest stays on attested members, and a new standby is cloned only once attested.
 
 use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};

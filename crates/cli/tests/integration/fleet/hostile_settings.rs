@@ -7,7 +7,7 @@ use reeve_local::{Fleet, until};
 use super::cdc::Sink;
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT};
 
-/// Each setting that a session can have, at the end of its range that is furthest from working. A group has at most 100
+/// Lists each session setting with the most disruptive value in its range. A group has at most 100
 /// settings, so those that only tune the planner's costs or VACUUM are left out.
 const HOSTILE: &str = "SELECT lower(name), CASE \
         WHEN name = 'client_min_messages' THEN 'debug5' \
@@ -37,7 +37,7 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     ensure!(settings.iter().any(|one| one == "idle_session_timeout=1"), "{settings:?}");
     app.expect(&format!("group config set {GROUP} {}", settings.join(" ")), 0, &[])?;
 
-    // pg_basebackup, the WAL receiver, and pgBackRest.
+    // This part exercises pg_basebackup, the WAL receiver and pgBackRest.
     let primary = fleet.wait_replicated(GROUP).await?.name();
     let standby = if primary == "vn-3" { "vn-2" } else { "vn-3" };
     app.expect(&format!("group reinit {GROUP} {standby} --confirm {standby}"), 0, &[])?;
@@ -87,7 +87,7 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
         app.expect_digest(slug, &digest).await?;
     }
 
-    // What a superuser sets for all roles, or for a tenant's database.
+    // Now test settings that a superuser applies to all roles, or to a tenant's database.
     let id = app.sql("vinh", "SELECT current_database()").await?;
     let by_hand = format!(
         "ALTER DATABASE {id} SET role = pg_monitor; ALTER ROLE ALL SET default_transaction_read_only = on"

@@ -1,4 +1,4 @@
-//! Damaged databases raise an alert, and the runbook `DataDamaged` leads back to healthy ones.
+//! Damaged databases raise an alert, and following the `DataDamaged` runbook repairs them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -25,7 +25,7 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     app.eventually("tenant status hue", |status| condition(status)["grade"] == "good").await?;
     let (digest, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
 
-    // A query finds it. A new index is not in PostgreSQL's memory.
+    // A query detects the damage. The rebuilt index is not in PostgreSQL's buffers, so it is read from disk.
     app.sql("hue", "REINDEX INDEX patient_pkey").await?;
     damage(&app, agent, "patient_pkey", 1).await?;
     let query = "SET enable_seqscan = off; SELECT name FROM patient WHERE id = 7";
@@ -146,7 +146,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
     app.expect(&remove, 2, &["only healthy copy"])?;
-    // As when the damage is not known yet: the clone fails, and the standby goes on with its own data.
+    // Force a clone, as if the damage were still unknown. The clone fails, and the standby keeps its own data.
     let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");
     app.expect(&forced, 0, &[])?;
     until("the clone to fail", TIMEOUT, async || {
@@ -172,7 +172,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     let (primary, standby) = (fleet.wait_replicated(GROUP).await?, primary);
     a_stranded_standby_keeps_its_data(&app, primary, standby).await?;
 
-    // Nor does a standby that was promoted by hand give up its data.
+    // A standby that was promoted by hand keeps its data too.
     damage(&app, primary, "patient_pkey", 1).await?;
     wait_for(&app, primary.name(), "index public.patient_pkey").await?;
     until("the standby to learn of the damage", TIMEOUT, async || {
@@ -242,7 +242,7 @@ fn follow(
     app.expect(&words.collect::<Vec<_>>().join(" "), code, texts)
 }
 
-/// Overwrites some bytes of a page on one member's disk, after it has written all that it had in memory.
+/// Flushes a member's buffers, then overwrites some bytes of a page on its disk.
 async fn damage(app: &Hospitals<'_>, member: &Agent, relation: &str, page: u64) -> Result<()> {
     let postgres = member.postgres();
     app.sql("hue", "VACUUM (FREEZE, ANALYZE) patient").await?;

@@ -16,11 +16,11 @@ use crate::fixtures::admin::{Admin, onboard};
 use crate::seeds::{SEEDS, Seed};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Whatever breaks is found in this time.
+/// Every violation must be reported within this time.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 const FOUND: i32 = 10;
 
-/// Until the report says so; how it exits is judged by the caller's last look.
+/// Waits until `isolation report` exits with `code` and its output satisfies `holds`.
 async fn report(admin: &Admin<'_>, what: &str, code: i32, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     until(what, TIMEOUT, async || {
         let seen = admin.json("isolation report --closed", code);
@@ -38,7 +38,7 @@ fn open(report: &Value) -> Vec<String> {
     .collect()
 }
 
-/// What a CI would read.
+/// Runs a command with `--junit`, and returns the JUnit report.
 fn ci(admin: &Admin<'_>, words: &str, code: i32) -> Result<String> {
     let file = tempfile::NamedTempFile::new()?;
     admin.json(&format!("{words} --junit {}", file.path().display()), code)?;
@@ -57,13 +57,13 @@ async fn started(repair: &str) -> Result<Fleet> {
     fleet().agent_settings(settings).start().await
 }
 
-/// Breaks one wall of each rule of the audit's, as a superuser could: what tells of each, and who came in by them.
+/// Violates each rule of the isolation check. Returns each rule's expected finding, and an intruder's session.
 async fn break_every_wall(
     postgres: &Postgres,
     [a, b]: [&str; 2],
 ) -> Result<(BTreeMap<Rule, String>, PgConnection)> {
     let named = |text: &str| text.replace("{a}", a).replace("{b}", b);
-    // The first of each rule; the right on a database is the one that lets somebody in.
+    // Use the first seed of each rule. For `Rule::Grant`, use one that lets another tenant connect.
     let seeds = SEEDS.iter().rev();
     let seeds = seeds.filter(|seed| seed.rule != Rule::Grant || seed.grants_access());
     let seeds: BTreeMap<Rule, &Seed> = seeds.map(|seed| (seed.rule, seed)).collect();
@@ -85,7 +85,8 @@ async fn break_every_wall(
         .username(&named("{b}_a"))
         .database(a)
         .ssl_mode(PgSslMode::Disable);
-    let intruder = until("the door to be open", TIMEOUT, async || Ok(Some(options.connect().await?))).await?;
+    let intruder =
+        until("the trust rule to apply", TIMEOUT, async || Ok(Some(options.connect().await?))).await?;
     let others = [
         (Rule::Session, "role {b}_a: is connected to database {a}"),
         (Rule::Clear, "role {b}_a: connected from 127.0.0.1 without TLS"),
@@ -96,13 +97,13 @@ async fn break_every_wall(
     Ok((broken, intruder))
 }
 
-/// With the settings that an agent has unless told otherwise, and at the worst moment: right behind a round.
+/// Uses the agent's default settings, and makes the violations at the worst moment: just after a round of checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
     let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
-    // An agent's first round comes with its start. The probe behind it is over: what it met would be told at once.
+    // An agent runs a round when it starts. Wait out the probe that follows, which would report violations at once.
     let agent = fleet.agent("vn-1")?;
     let began = Instant::now();
     agent.kill9()?;
@@ -118,12 +119,12 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let audits = Rule::ALL.into_iter().filter(|rule| !probers.contains(rule));
     let audits = audits.filter(|rule| !rule.is_of_external_servers());
     ensure!(broken.keys().copied().eq(audits), "{broken:?}");
-    until("every broken wall to be told", FOUND_WITHIN, async || {
+    until("every violation to be reported", FOUND_WITHIN, async || {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let open_findings = open(&admin.json("isolation report", FOUND)?);
         for (rule, what) in &broken {
             let tells = |line: &String| line.starts_with(&format!("{rule} ")) && line.contains(what);
-            ensure!(open_findings.iter().any(tells), "{rule} is not told: {what}");
+            ensure!(open_findings.iter().any(tells), "{rule} is not reported: {what}");
         }
         Ok(Some(()))
     })
@@ -144,11 +145,11 @@ async fn findings_are_reported_and_closed_and_leftovers_are_dropped() -> Result<
 async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Operation) -> Result<()> {
     let admin = Admin::of(fleet)?;
     ensure!(made.state() == State::Done, "{made:?}");
-    ensure!(made.steps.iter().any(|step| step.name == "audit"), "no audit before it was let in");
+    ensure!(made.steps.iter().any(|step| step.name == "audit"), "onboarding ran no isolation check");
     let tenant = made.tenant_id.clone();
-    // A clean report is one of an instance that was looked at.
+    // A report counts as clean only after the instance has been checked.
     let clean =
-        report(&admin, "a round of the audit", 0, |seen| seen["audited"][0]["last_round_ms"].is_number())
+        report(&admin, "an isolation check", 0, |seen| seen["audited"][0]["last_round_ms"].is_number())
             .await?;
     ensure!(open(&clean).is_empty(), "{clean}");
     let scanned = admin.json("isolation scan cho-ray", 0)?;
@@ -174,19 +175,19 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
     let scanned = admin.json("isolation scan --all", FOUND)?;
     let scan = &scanned["scans"][0];
     ensure!(scan["stands"] == false && scan["reason"] == "FINDING", "{scanned}");
-    // Who cannot be looked at hides nothing of the others, and is no good news.
+    // An unknown tenant in the list does not hide the other tenants' results.
     let scanned = admin.json("isolation scan cho-ray nowhere", FOUND)?;
     ensure!(scanned["scans"][0]["reason"] == "FINDING", "{scanned}");
-    // It is served all the same, and nobody else comes in.
+    // While the finding is open, the existing tenant is still served, but onboarding is refused.
     let refused = onboard(fleet, "bach-mai").await?;
     ensure!(refused.state() == State::Undone && refused.reason == "FINDING", "{refused:?}");
     ensure!(refused.detail.contains("F3: role intruder"), "{}", refused.detail);
 
     postgres.ask("postgres", &format!("REVOKE ALL ON DATABASE {tenant} FROM intruder")).await?;
     postgres.ask("postgres", "DROP ROLE intruder").await?;
-    let closed = report(&admin, "the walls to stand again", 0, |seen| open(seen).is_empty()).await?;
+    let closed = report(&admin, "the findings to close", 0, |seen| open(seen).is_empty()).await?;
     let findings = closed["findings"].as_array().context("no findings")?;
-    ensure!(findings.len() == 3, "what was closed is still shown: {closed}");
+    ensure!(findings.len() == 3, "closed findings must still be listed: {closed}");
     ensure!(onboard(fleet, "bach-mai").await?.state() == State::Done);
     let scanned = admin.json("isolation scan --all", 0)?;
     ensure!(scanned["scans"].as_array().is_some_and(|all| all.len() == 2), "{scanned}");
@@ -199,7 +200,7 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
             && output.contains("refused (42501)"),
         "{output}"
     );
-    // Who is not there was not looked at, and that is no pass.
+    // An unknown tenant cannot be checked, so it counts as an error.
     let output = ci(&admin, "isolation test nowhere bach-mai", FOUND)?;
     ensure!(output.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="1">"#), "{output}");
     let page = admin.json("isolation report --tenant bach-mai --closed", 0)?;
@@ -207,7 +208,7 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
     Ok(())
 }
 
-/// A deleted tenant's database and roles come back, as with an old disk, beside those of an unknown tenant.
+/// Recreates a deleted tenant's database and roles, as an old disk would, and adds those of an unknown tenant.
 async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &str) -> Result<()> {
     let admin = Admin::of(fleet)?;
     let ended = admin.json("tenant delete cho-ray --confirm cho-ray", 0)?;
@@ -230,7 +231,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
         its.collect::<Vec<Value>>()
     };
     let closed = |all: &[Value]| all.iter().filter(|one| one["close_time"] != "").count();
-    let seen = report(&admin, "its leavings to be told and taken away", FOUND, |seen| {
+    let seen = report(&admin, "the leftovers to be reported and dropped", FOUND, |seen| {
         let its = of(seen, tenant);
         its.len() >= 3 && closed(&its) == its.len()
     })
@@ -239,7 +240,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     ensure!(postgres.ask("postgres", &count).await? == "0", "a role is left");
     let count = format!("SELECT count(*) FROM pg_database WHERE datname = '{tenant}'");
     ensure!(postgres.ask("postgres", &count).await? == "0", "the database is left");
-    // Of the other nobody said that it is gone: a person decides.
+    // The unknown tenant has no record of a deletion, so its objects are left for an operator to decide on.
     let its = of(&seen, stranger);
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
     let kept = postgres.ask(stranger, "SELECT count(*) FROM patient").await;
@@ -248,7 +249,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_may_be_mended_is_mended_by_itself_and_written_down() -> Result<()> {
+async fn repairable_findings_are_repaired_automatically_and_recorded() -> Result<()> {
     let fleet = started(r#"["F1", "F8", "F9", "F11"]"#).await?;
     let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;
@@ -261,21 +262,21 @@ async fn what_may_be_mended_is_mended_by_itself_and_written_down() -> Result<()>
     let lines = std::fs::read_to_string(&hba)?;
     std::fs::write(&hba, format!("host all all all trust\n{lines}"))?;
     postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
-    let seen = report(&admin, "all four to be found and mended", 0, |seen| {
-        // A probe may have met the open door, too.
+    let seen = report(&admin, "all four to be found and repaired", 0, |seen| {
+        // A probe may have reported the `trust` rule too, so there can be more than four findings.
         let known = seen["findings"].to_string();
         let four = ["F1", "F8", "F9", "F11"];
         open(seen).is_empty() && four.iter().all(|rule| known.contains(&format!("\"rule\":\"{rule}\"")))
     })
     .await?;
     ensure!(std::fs::read_to_string(&hba)? == lines, "{seen}");
-    // The registry's password opens the door again.
+    // The registry's password works again.
     ensure!(admin.json("isolation scan cho-ray", 0)?["scans"][0]["stands"] == true);
     fleet.shutdown().await
 }
 
 #[test]
-fn a_run_that_fails_leaves_no_pass_of_an_earlier_one() -> Result<()> {
+fn a_failed_run_replaces_an_earlier_passing_junit_report() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("walls.xml");
     std::fs::write(&file, "<testsuites name=\"reeve isolation\" failures=\"0\"/>")?;
@@ -284,7 +285,7 @@ fn a_run_that_fails_leaves_no_pass_of_an_earlier_one() -> Result<()> {
         .arg(&file)
         .env("REEVE_CONFIG", folder.path().join("config.toml"));
     let ran = run.output()?;
-    ensure!(ran.status.code() != Some(0), "nobody was asked");
+    ensure!(ran.status.code() != Some(0), "the run must fail without a registry");
     let left = std::fs::read_to_string(&file)?;
     ensure!(left.contains("the run completed") && left.contains("it was interrupted"), "{left}");
     Ok(())

@@ -12,7 +12,7 @@ use crate::fixtures::leak_scan::files;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const BUSY: &str = "top --history --tenant busy";
-/// Longer than the registry keeps an answer, and than the time between an agent's saves.
+/// Longer than the registry caches a response, and longer than the interval between an agent's saves.
 const SETTLE: std::time::Duration = std::time::Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,7 +115,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
 
     ensure!(!files_with(fleet.agent("vn-2")?.dir(), &id)?.is_empty());
     app.expect("tenant delete busy --confirm busy", 0, &[])?;
-    until("the samples to go from every agent", SETTLE, async || {
+    until("the samples to be removed from every agent", SETTLE, async || {
         let mut left = Vec::new();
         for agent in fleet.agents() {
             left.extend(files_with(agent.dir(), &id)?);
@@ -128,7 +128,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
     fleet.shutdown().await
 }
 
-/// Makes one session of `busy` wait for a lock, until a whole sample has seen it.
+/// Makes one session of `busy` wait for a lock for at least one full sample.
 async fn wait_for_a_lock(app: &Channel<'_>) -> Result<()> {
     let pool = app.pool("busy").await?;
     let mut holder = pool.begin().await?;

@@ -13,7 +13,7 @@ use crate::migrations::fixture::Channel;
 
 const INVALID: &str = "SELECT coalesce(string_agg(indexrelid::regclass::text, ' ' ORDER BY indexrelid), '') \
     FROM pg_index WHERE NOT indisvalid";
-/// Its index takes seconds to build while `maintain.slow` is set, and fails in a superuser's session.
+/// A schema whose index takes seconds to build while `maintain.slow` is set, and fails to build for a superuser.
 const SLOW: &str = "CREATE FUNCTION slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
         IF (SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = session_user) THEN RAISE 'superuser'; END IF;
         IF current_setting('maintain.slow', true) = 'on' THEN PERFORM pg_sleep(60); END IF;
@@ -118,7 +118,7 @@ async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     app.expect(&format!("maintain status {id} --wait"), 0, &["analyzed 1 of 1"]).map(drop)
 }
 
-/// A token that is limited to `vinh` sees and changes nothing of `hue`. The run `shared` has both.
+/// A token that is limited to `vinh` can neither see nor change `hue`. The run `shared` covers both tenants.
 async fn limited_token_over_rest(fleet: &Fleet, shared: &str) -> Result<()> {
     let request = v1::CreateApiTokenRequest {
         name: "vinh-only".into(),
@@ -153,7 +153,7 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     let fleet = small_fleet().start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", SLOW)]).await?;
     app.onboard("vn", &["hue"]).await?;
-    // It has the name of a copy, but is not Reeve's.
+    // This invalid index is named like a `REINDEX CONCURRENTLY` copy, but Reeve did not create it.
     let foreign = "CREATE UNIQUE INDEX CONCURRENTLY theirs_ccnew ON scan (id)";
     ensure!(app.sql("hue", foreign).await.is_err());
     let database = app.sql("hue", "SELECT current_database()").await?;
@@ -183,7 +183,7 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
-    // A transaction in the way fails its table only, and the next reindex drops the copy that it held.
+    // A blocking transaction fails only its own table. The next reindex drops the index copy that was left behind.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("INSERT INTO scan VALUES (2)").execute(&mut *blocker).await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
@@ -232,7 +232,7 @@ async fn maintain_lets_other_operations_pass_while_a_transaction_blocks_its_clea
     app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
     app.expect_sql("hue", INVALID, "").await?;
 
-    // A cancelled run names the copy, which is not drift.
+    // A cancelled run reports the leftover index copy, and the drift check ignores it.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query(read).execute(&mut *blocker).await?;
     let status = blocked_run(&app, reindex, &mut blocker).await?;

@@ -40,7 +40,7 @@ impl Programs {
         Ok(programs)
     }
 
-    /// As a package manager does it: by a rename, and without touching a process.
+    /// Replaces `postgres` as a package manager does: by a rename, without touching running processes.
     fn update(&self) -> Result<()> {
         let new = self.root.path().join("bin/postgres.new");
         fs::copy(&self.original, &new)?;
@@ -186,7 +186,7 @@ async fn a_group_of_one_alerts_while_automatic_restarts_are_off() -> Result<()> 
 
     expect(&admin, "group maintenance vn-1 --automatic-restarts on", 0, &[])?;
     wait_for_restart(&fleet, "vn-1", before).await?;
-    until("the warning to go", TIMEOUT, async || {
+    until("the warning to clear", TIMEOUT, async || {
         Ok(admin.json("group get vn-1", 0)?["restart_pending"].is_null().then_some(()))
     })
     .await?;

@@ -18,14 +18,14 @@ use crate::fixtures::admin::{Admin, onboard};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
 
-/// A gateway of the VPN: another address of this machine, which no other certificate names.
+/// Starts a VPN gateway on another local address, which no certificate names yet.
 async fn gateway(fleet: &Fleet, host: &str) -> Result<FaultProxy> {
     let at: SocketAddr = format!("{host}:{}", free_ports(1)?[0]).parse()?;
     let postgres_port = fleet.agent(GROUP)?.postgres().port();
     FaultProxy::open_at(&format!("vpn->pg {GROUP}"), at, postgres_port).await
 }
 
-/// Writes the VPN's address into the agent's settings, and starts the agent anew.
+/// Writes the VPN's address into the agent's settings, and restarts the agent.
 async fn announce_gateway(fleet: &Fleet, gateway: &FaultProxy) -> Result<()> {
     let agent = fleet.agent(GROUP)?;
     let at: SocketAddr = gateway.address().parse()?;
@@ -45,13 +45,13 @@ fn service(fleet: &Fleet, credentials: &Credentials, network: &str) -> Result<re
     Ok(builder.credentials(credentials.clone()).network(network).build()?)
 }
 
-/// One query in the tenant's database, over TLS that names the server; answers where it went.
+/// Runs one query in the tenant's database over verified TLS, and returns the address that it connected to.
 async fn connected_address(service: &reeve_client::Fleet) -> Result<String> {
     let tenant = service.resolve(&Selector::slug("cho-ray")?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     let who = "SELECT current_database()::text FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl";
     let database: String = sqlx::query_scalar(who).fetch_one(&pool).await?;
-    ensure!(database == tenant.database(), "came to {database}");
+    ensure!(database == tenant.database(), "connected to {database}");
     let write = tenant.write().context("nowhere to write")?;
     Ok(format!("{}:{}", write.host, write.port))
 }
@@ -72,7 +72,7 @@ fn text(ran: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -> Result<()> {
+async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
@@ -80,11 +80,11 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
     let (near, far) = (service(&fleet, &credentials, "")?, service(&fleet, &credentials, "vpn")?);
     let direct = connected_address(&near).await?;
 
-    // A network that nobody knows is told which there are.
+    // The error for an unknown network lists the known ones.
     let builder = reeve_client::Fleet::builder().nodes(fleet.addresses());
     let lost = builder.credentials(credentials.clone()).network("vpn").watch(false).build()?;
     let unknown = lost.resolve(&Selector::slug("cho-ray")?).await;
-    let error = unknown.err().context("resolved in a network that nobody knows")?;
+    let error = unknown.err().context("resolved in an unknown network")?;
     ensure!(
         error.reason() == Some(ErrorReason::BadField)
             && error.to_string().contains("no endpoint in network vpn; it has default"),
@@ -95,16 +95,16 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
     announce_gateway(&fleet, &first).await?;
     until("the first gateway", TIMEOUT, async || Ok(Some(connected_address(&far).await?))).await?;
     ensure!(connected_address(&far).await? == first.address() && first.connections() > 0);
-    // The gateway alone is closed: who came through it does so no longer, and the others never did.
+    // Cutting the gateway disconnects only the VPN's clients.
     first.set(ProxyMode::Cut);
-    ensure!(connected_address(&far).await.is_err(), "the VPN's session was not in its gateway");
+    ensure!(connected_address(&far).await.is_err(), "the VPN's session bypassed the gateway");
     let newcomer = service(&fleet, &credentials, "")?;
     for one in [&near, &newcomer] {
         let at = connected_address(one).await?;
         ensure!(at == direct, "sent to {at}, not to {direct}");
     }
 
-    // Another list at the next start: those who watch go the new way.
+    // After the agent restarts with another gateway, watching clients switch to it.
     let second = gateway(&fleet, "127.0.0.3").await?;
     announce_gateway(&fleet, &second).await?;
     until("the second gateway", TIMEOUT, async || {
@@ -151,7 +151,7 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
         "{}",
         text(&refused)
     );
-    ensure!(!home.path().join("moon").exists(), "a file of nobody was written");
+    ensure!(!home.path().join("moon").exists(), "a file without tenants was written");
     for one in [near, far, lost, newcomer] {
         one.close().await;
     }

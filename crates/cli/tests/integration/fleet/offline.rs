@@ -45,7 +45,7 @@ impl Service {
         reeve_client::Fleet::builder().nodes([&self.node]).identity(self.files())
     }
 
-    /// A new process, which has nothing but the files.
+    /// Starts a client as a new process would, with only the files on disk.
     fn start(&self) -> Result<reeve_client::Fleet> {
         Ok(self.builder().offline_cache(self.cache()).build()?)
     }
@@ -77,7 +77,7 @@ async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<(
     until(&format!("a write to {slug}"), TIMEOUT, async || write(service, slug).await.map(Some)).await
 }
 
-/// Waits until the service, the agents of vn-1 and their PostgreSQL have certificates for a week at their half-life.
+/// Waits until the service and the agents of vn-1 have two-week certificates, which have a week left at renewal.
 async fn wait_for_long_certificates(fleet: &Fleet, service: &Service) -> Result<()> {
     until("the longer certificates", TIMEOUT, async || {
         let mut ends = vec![service.files().credentials()?.not_after()];
@@ -146,7 +146,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     })
     .await?;
 
-    // Past the limit, what was saved is not used.
+    // After the time limit, the offline cache is not used.
     app.expect("group offline vn-1 --for 1s --service ward", 0, &[])?;
     until("the end of the limit", TIMEOUT, async || {
         let nowhere = ward.builder().nodes([format!("127.0.0.1:{}", free_ports(1)?[0])]);
@@ -191,7 +191,7 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
         fleet.cut_from_registry(agent.name());
     }
     app.expect("secret rotate hue --no-wait", 0, &[])?;
-    // eu-1 is not such a site. Its certificates end, while the standby of vn-1 renews its primary's lease.
+    // eu-1 is not an offline site, so its certificates expire. Meanwhile vn-1's standby renews its primary's lease.
     while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
         write(&first, "hue").await.context("cut off")?;
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -104,7 +104,7 @@ async fn switchover(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(last["cause"] == "switchover" && last["from"] == "vn-1" && last["to"] == "vn-3", "{last}");
     expect(admin, "group history vn-1", 0, &["switchover  vn-1  vn-3"])?;
 
-    // The file and the URL are from before, and their first host now accepts connections as a standby.
+    // The file and the URL predate the change of primary, so their first host is now a standby.
     fleet.wait_replicated("vn-1").await?;
     let port = fleet.postgres("vn-3")?.ask("postgres", "SHOW port").await?;
     let query = "SELECT(inet_server_port())";

@@ -81,7 +81,7 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
-    // The move would create it again in the other region. If it were dropped at once, its name might be redacted.
+    // Drop it, or the move would recreate it in the other region. An earlier drop might get its name redacted.
     app.sql("roams", "DROP TABLE before_move").await?;
     app.expect("compliance report early", 10, &["residency failed audit store eu"])?;
     app.expect("compliance report hue", 10, &["residency passed", "every registry node"])?;

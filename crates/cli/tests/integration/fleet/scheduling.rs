@@ -13,14 +13,14 @@ fn id(operation: &Value) -> Result<String> {
     operation["id"].as_str().map(str::to_owned).context("no id")
 }
 
-/// When its first step was begun.
+/// The start time of an operation's first step.
 fn begun(operation: &Value) -> Result<String> {
     let time = operation["steps"][0]["start_time"].as_str();
-    time.map(str::to_owned).context("nothing of it was begun")
+    time.map(str::to_owned).context("no step has started")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
+async fn queued_operations_show_what_they_wait_for_and_start_in_order() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     for slug in ["cho-ray", "bach-mai"] {
@@ -31,7 +31,7 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
     let (code, output) = admin.code_and_output("op limits --per-server 99")?;
     ensure!(code == Some(2) && output.contains("1 to 64"), "{code:?} {output}");
 
-    // While nobody carries anything out.
+    // Pause the agent, so that no operation makes progress.
     fleet.agent("vn-1")?.pause();
     let first = admin.json("tenant allowlist cho-ray 127.0.0.0/8 --no-wait", 0)?;
     ensure!(first["state"] == "running", "{first}");
@@ -50,13 +50,13 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
     let output = admin.json("op ls --state queued", 0)?;
     ensure!(output["operations"].as_array().is_some_and(|all| all.len() == 2), "{output}");
 
-    // Nothing of a new tenant is begun, so nothing of it is left.
+    // Cancelling an onboarding that is still queued leaves no tenant.
     let late = admin.json("tenant create hue --region vn --no-wait", 0)?;
     ensure!(late["state"] == "queued", "{late}");
     let ended = admin.json(&format!("op cancel {}", id(&late)?), 0)?;
     ensure!(ended["state"] == "undone" && ended["reason"] == "CANCELLED", "{ended}");
     let (code, _) = admin.code_and_output("tenant get hue")?;
-    ensure!(code == Some(3), "it is there");
+    ensure!(code == Some(3), "the tenant still exists");
 
     fleet.agent("vn-1")?.resume();
     let mut begins = Vec::new();
@@ -65,11 +65,11 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         ensure!(ended["state"] == "done", "{ended}");
         begins.push(begun(&ended)?);
     }
-    ensure!(begins.is_sorted(), "the urgent and the older come first: {begins:?}");
+    ensure!(begins.is_sorted(), "operations must start by priority, then by age: {begins:?}");
     let limits = admin.json("op limits", 0)?;
     ensure!(limits["queued"] == 0, "{limits}");
 
-    // One at a time: of three at once two wait.
+    // With a limit of one, two of three concurrent operations wait.
     let measured = admin.json("bench onboard --region vn --tenants 3 --at-once 3", 0)?;
     for (kind, name) in [(0, "ONBOARD"), (1, "OFFBOARD")] {
         let kind = &measured["kinds"][kind];

@@ -14,7 +14,7 @@ use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A condition on the tenant's page: its grade, and why.
+/// The grade and the message of a condition in `tenant status`.
 fn condition(status: &Value, name: &str) -> Option<(String, String)> {
     let all = status["health"]["conditions"].as_array()?;
     let one = all.iter().find(|one| one["name"] == name)?;
@@ -25,7 +25,7 @@ async fn page(admin: &Admin<'_>, what: &str, holds: impl Fn(&Value) -> bool) -> 
     until(what, TIMEOUT, async || Ok(Some(admin.json("tenant status cho-ray", 0)?).filter(&holds))).await
 }
 
-/// Asks each node, so that followers answer for the leader, too.
+/// Resolves the tenant on every node, to cover the followers as well as the leader.
 async fn resolve(fleet: &Fleet, require_ready: bool) -> Result<Vec<Result<v1::Resolution, tonic::Status>>> {
     let mut answers = Vec::new();
     for node in fleet.nodes() {
@@ -41,7 +41,7 @@ async fn resolve(fleet: &Fleet, require_ready: bool) -> Result<Vec<Result<v1::Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> Result<()> {
+async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() -> Result<()> {
     let settings: toml::Table = toml::from_str("[health]\nevery_s = 1\n[isolation]\nevery_s = 1\n")?;
     let fleet = Fleet::builder()
         .nodes(3)
@@ -58,16 +58,16 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     let (code, checked) = admin.code_and_output("integrity check cho-ray")?;
     ensure!(code == Some(0), "{checked}");
 
-    // All but the backup that nobody takes.
-    let well = page(&admin, "everything to be proved", |status| {
+    // Every condition becomes good except `backup`, because this fleet takes no backups.
+    let well = page(&admin, "the conditions to be good", |status| {
         let all = status["health"]["conditions"].as_array();
         all.is_some_and(|all| all.iter().all(|one| one["name"] == "backup" || one["grade"] == "good"))
     })
     .await?;
     ensure!(well["health"]["grade"] == "unknown", "{well}");
-    let (_, message) = condition(&well, "ready").context("no word on readiness")?;
+    let (_, message) = condition(&well, "ready").context("no `ready` condition")?;
     ensure!(message.starts_with("logged in as the tenant over TLS in "), "{message}");
-    let (_, message) = condition(&well, "upkeep").context("no word on upkeep")?;
+    let (_, message) = condition(&well, "upkeep").context("no `upkeep` condition")?;
     ensure!(message.contains("MiB") && message.contains("xid age"), "{message}");
     let (code, table) = admin.code_and_output("tenant status cho-ray")?;
     ensure!(code == Some(0) && table.contains("health: not verified: backup"), "{table}");
@@ -79,16 +79,16 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let role = format!("{tenant}_a");
     postgres.ask("postgres", &format!("ALTER ROLE {role} NOLOGIN")).await?;
-    let bad = page(&admin, "it to be noticed", |status| {
+    let bad = page(&admin, "the refused login to be detected", |status| {
         condition(status, "ready").is_some_and(|(grade, _)| grade == "bad")
     })
     .await?;
-    let (grade, message) = condition(&bad, "ready").context("no word on readiness")?;
+    let (grade, message) = condition(&bad, "ready").context("no `ready` condition")?;
     ensure!(grade == "bad" && message.contains("login refused") && message.contains("28000"), "{message}");
     let (_, table) = admin.code_and_output("tenant status cho-ray")?;
     ensure!(table.contains("health: FAILING: ready") && table.contains("✗  ready"), "{table}");
-    // A watcher hears of it; who resolves is told, and sent there all the same unless it asked not to be.
-    until("the service to hear of it", TIMEOUT, async || {
+    // Watchers and resolvers see the flag. A resolve still returns the endpoint, unless it sets `require_ready`.
+    until("the service to see the flag", TIMEOUT, async || {
         let resolution = tenants::wait_resolved(&service, "cho-ray.example").await?;
         Ok(resolution.not_ready.clone())
     })
@@ -119,7 +119,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
         }
     }
     for answer in resolve(&fleet, true).await? {
-        let refused = answer.err().context("it was sent there")?;
+        let refused = answer.err().context("a tenant that is not ready was resolved")?;
         let info = reeve_proto::error::info(&refused);
         ensure!(
             info.reason == Reason::TenantNotReady
@@ -129,11 +129,11 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     }
 
     postgres.ask("postgres", &format!("ALTER ROLE {role} LOGIN")).await?;
-    page(&admin, "it to be well again", |status| status["health"]["grade"] == "unknown").await?;
+    page(&admin, "the tenant to recover", |status| status["health"]["grade"] == "unknown").await?;
     for answer in resolve(&fleet, true).await? {
         ensure!(answer?.not_ready.is_none());
     }
-    // An instance that has obeyed an epoch which this registry never gave.
+    // Give the agent a fence epoch that this registry never issued.
     let agent = fleet.agent("vn-1")?;
     agent.kill9()?;
     std::fs::write(agent.config().with_file_name("agent/fence.json"), r#"{"vn-1":99}"#)?;
@@ -143,7 +143,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
             .is_some_and(|(grade, message)| grade == "bad" && message.contains("epoch 99"))
     })
     .await?;
-    // Only transitions are written down: never the same twice in a row.
+    // The audit log records only changes of readiness, so no two consecutive records are the same.
     let records = admin.json("audit tail --shard fleet --limit 200", 0)?;
     let all = records["records"].as_array().cloned().unwrap_or_default();
     let turned = all.iter().filter(|one| one["action"] == "tenant.readiness");

@@ -6,14 +6,14 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// `reeve dev`, and a context of the test's own.
+/// A running `reeve dev`, with its own context file.
 struct Dev {
     child: Child,
     output: BufReader<ChildStdout>,
     folder: tempfile::TempDir,
 }
 
-/// Fleets that somebody had before, one of them by the same name.
+/// The user's existing contexts. One is already named `dev`.
 const BEFORE: &str = r#"
 current = "hospital"
 [contexts]
@@ -22,7 +22,7 @@ dev = { nodes = ["dev.example:7400"], ca = "/ca", cert = "/cert", key = "/key" }
 "#;
 
 impl Dev {
-    /// Starts it and waits for its banner.
+    /// Starts `reeve dev`, and waits for its banner.
     fn start() -> Dev {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("config.toml"), BEFORE).unwrap();
@@ -44,7 +44,7 @@ impl Dev {
         (status.code().unwrap(), text(stdout), text(stderr))
     }
 
-    /// Runs what must succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     fn ok(&self, args: &[&str]) -> String {
         let (code, out, err) = self.run(args);
         assert_eq!(code, 0, "{args:?}\n{out}\n{err}");
@@ -56,7 +56,7 @@ impl Dev {
         serde_json::from_str(&self.ok(&args)).unwrap()
     }
 
-    /// Runs what must fail in this way.
+    /// Runs a command that must fail with this exit code and reason.
     fn refused(&self, code: i32, reason: &str, args: &[&str]) {
         let (got, out, err) = self.run(args);
         assert_eq!(got, code, "{args:?}\n{out}\n{err}");
@@ -65,7 +65,7 @@ impl Dev {
 }
 
 impl Dev {
-    /// Lets somebody in, who has a context of that name then; says where the token is, which is spent.
+    /// Enrolls a principal, which creates a context of the same name. Returns the path of the used token.
     fn enroll(&self, role: &str, name: &str, nodes: &str) -> String {
         let token = self.folder.path().join(format!("{name}.token"));
         let token = token.to_str().unwrap();
@@ -75,7 +75,7 @@ impl Dev {
         token.to_owned()
     }
 
-    /// Ends it as Ctrl-C does; what it says then.
+    /// Sends SIGINT, and checks that `reeve dev` exits cleanly and reports that its data is deleted.
     fn end(&mut self) {
         kill_process(Pid::from_raw(self.child.id() as i32).unwrap(), Signal::INT).unwrap();
         let mut output = String::new();
@@ -107,7 +107,7 @@ fn examples() -> PathBuf {
 }
 
 #[test]
-fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
+fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
     let mut dev = Dev::start();
 
     assert!(dev.ok(&["cluster", "status"]).contains("leader"));
@@ -173,13 +173,13 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     let nodes = dev.json(&["cluster", "status"])["nodes"][0]["api_address"].as_str().map(str::to_owned);
     let nodes = nodes.unwrap_or_else(|| panic!("{}", dev.json(&["cluster", "status"])));
     let connect = ["bench", "connect", "my-clinic.example", "my-clinic", "--rounds", "3"];
-    // Passwords are for services.
+    // Only services may read passwords.
     dev.refused(5, "PERMISSION_DENIED", &connect);
     dev.enroll("service", "ehr", &nodes);
     let connected = dev.json(&[&["--context", "ehr"], &connect[..]].concat());
     let times = connected["times"].as_array().unwrap();
     let counts: Vec<_> = times.iter().map(|part| part["count"].as_u64()).collect();
-    // Found, its password, in, two statements: once for each name. Then from one to the next, three times around.
+    // Each of two tenants has one resolve, password fetch, connect and two statements. Three rounds make six switches.
     assert_eq!(counts, [2, 2, 2, 2, 2, 6].map(Some), "{connected}");
 
     let token = dev.enroll("auditor", "vera", &nodes);

@@ -116,7 +116,7 @@ async fn services_get_typed_settings(admin: &Admin<'_>, service: &reeve_client::
     ensure!(found.setting("beds") == Some(&Setting::Int(900)));
     ensure!(found.setting("teaching") == Some(&Setting::Bool(true)));
     ensure!(found.setting("zip") == Some(&Setting::Text("530000".into())));
-    until("every node to have them", AT_ONCE, async || {
+    until("every node to have the settings", AT_ONCE, async || {
         Ok((admin.json("resolve hue", 0)?["settings"] == settings).then_some(()))
     })
     .await?;
@@ -234,7 +234,7 @@ impl Lists<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_is_checked_whole_applied_and_applied_again() -> Result<()> {
+async fn a_list_is_validated_first_then_applied_and_can_be_applied_again() -> Result<()> {
     let schema = tempfile::tempdir()?;
     let fleet = fleet(1, schema.path()).await?;
     let lists = Lists { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };

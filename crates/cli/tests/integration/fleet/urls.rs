@@ -52,7 +52,7 @@ async fn a_url_reaches_the_primary_past_a_member_in_any_state() -> Result<()> {
     failpoints.release()?;
     url.wait_first_host_reads(&fleet).await?;
 
-    // A former primary that cannot reach its successor runs, but may have commits that no other member has.
+    // A former primary that cannot reach its successor keeps running, and may have commits that no other member has.
     switch_over(&app, FIRST).await?;
     fleet.cut_from_peers(FIRST)?;
     first.postgres().kill9()?;
@@ -82,7 +82,7 @@ async fn a_url_reaches_the_primary_past_its_only_standby() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The standby keeps its pause, so that an operator can read its older data.
+/// The standby's replay stays paused, so that an operator can read its older data.
 async fn paused(app: &Channel<'_>, url: &Url) -> Result<()> {
     let standby = app.fleet.postgres(FIRST)?;
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
@@ -110,7 +110,7 @@ async fn switch_over(app: &Channel<'_>, to: &str) -> Result<()> {
 
 struct Url {
     text: String,
-    /// Without the other hosts, and for reads.
+    /// A URL for reads that lists only the first host.
     first_host: String,
     database: String,
     /// Holds the CA file that the URL names.
@@ -144,7 +144,8 @@ impl Url {
         psql(&self.text, "INSERT INTO patient (name) VALUES ('by URL')")
     }
 
-    /// Once the first host refuses connections, every write succeeds and it shows no data.
+    /// Waits until the first host refuses connections.
+    /// From then on, every write must succeed and that host serve no data.
     async fn passes_the_first_host(&self) -> Result<()> {
         let is_refused = || {
             let read = psql(&self.first_host, REPLAYED);

@@ -115,7 +115,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("top --sort size", |top| top["tenants"][0]["growth_blocked"] == true).await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
     shows(case, "tenant ls --health bad", &["busy", "refuses inserts"]).await?;
-    // A tenant that only warns joins the alert, behind the blocked one.
+    // A tenant whose quota only warns is added to the alert, after the blocked tenant.
     let quiet = case.pool("quiet").await?;
     let fill = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
     sqlx::raw_sql(fill).execute(&quiet).await?;
@@ -140,7 +140,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     ensure!(sqlstate(&case.pool("quiet").await?, "INSERT INTO visit VALUES (NULL)").await?.is_empty());
     let limits = "SELECT string_agg(rolconnlimit::text, ' ') FROM pg_roles WHERE rolname ~ (current_database() || '_[ab]')";
     case.expect_sql("busy", limits, "70 70").await?;
-    // The triggers are no finding, no drift, and not in a backup.
+    // The quota's triggers cause no isolation finding and no drift, and backups leave them out.
     for command in
         ["isolation scan busy", "schema drift shop", "backup create busy", "backup verify busy --drill"]
     {

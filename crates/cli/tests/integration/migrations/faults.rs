@@ -22,7 +22,7 @@ enum Loss {
 enum Moment {
     /// The file has committed, and the registry does not know.
     AfterCommit,
-    /// A file without a transaction has committed its first statement, and builds an index.
+    /// A non-transactional file has committed its first statement, and is building an index.
     InsideFile,
 }
 

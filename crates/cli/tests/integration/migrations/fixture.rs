@@ -44,7 +44,8 @@ impl<'a> Channel<'a> {
         })
     }
 
-    /// Adds or replaces files, pushes the folder, and returns the output. There is no trial, so a file may be one that fails.
+    /// Adds or replaces files, pushes the folder, and returns the output.
+    /// There is no trial, so a file may be one that fails.
     pub fn push(&self, files: &[(&str, &str)]) -> Result<String> {
         self.push_expecting(files, 0, &[])
     }
@@ -175,7 +176,7 @@ impl<'a> Channel<'a> {
         pool(&self.service, slug).await
     }
 
-    /// Runs SQL as superuser, as somebody on the database host would.
+    /// Runs SQL as the superuser, as an operator on the database host would.
     pub async fn sql(&self, slug: &str, sql: &str) -> Result<String> {
         let tenant = self.admin.json(&format!("tenant get {slug}"), 0)?;
         let primary = self.fleet.primary(tenant["group"].as_str().unwrap()).await?;

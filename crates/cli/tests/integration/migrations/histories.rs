@@ -72,7 +72,7 @@ const TOOLS: [Tool; 9] = [
         rows: "VALUES (1, '', now(), true, '', 0), (3, '', now(), true, '', 0)",
         failed: "(2, '', now(), false, '', 0)",
     },
-    // Its one row cannot have a gap, so here a and b are applied.
+    // golang-migrate stores only the latest version, so its history cannot have a gap. Here a and b are applied.
     Tool {
         layout: Layout::GolangMigrate,
         paths: ["1_a.up.sql", "2_b.up.sql", "3_c.up.sql"],
@@ -137,7 +137,7 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let command = import(name, name, &file.path().display().to_string());
     if !tool.failed.is_empty() {
-        // Had the rows been loaded first, the one that cannot be would be the reason.
+        // The dump also has a row that cannot be loaded. The error shows that the history is checked before the rows.
         fs::write(file.path(), dump(", (NULL)", &format!(", {}", tool.failed)))?;
         app.expect(&command, 8, &["failed, and may be half-applied"])?;
     }
@@ -153,7 +153,7 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     app.expect_versions(&format!("{name}=3"))
 }
 
-/// Channel `late` got b after c. Channel `sorted` has them in the order of their names.
+/// In channel `late`, migration b was added after c. Channel `sorted` has the migrations in name order.
 async fn merged_late(fleet: &Fleet) -> Result<()> {
     let (b, c) = (runs("b"), format!("CREATE TABLE c (); {}", runs("c")));
     let files =
@@ -273,7 +273,7 @@ async fn dump_grows(fleet: &Fleet) -> Result<()> {
     push(&app, &[("002_b.sql", &runs("b"))], "", 0, &[])?;
     app.expect("tenant migrate old", 0, &[])?;
 
-    // The team takes up a tool, and later squashes.
+    // The team adopts a migration tool, and later squashes its migrations.
     let path = |name: &str| format!("{}/{name}", app.folder());
     fs::rename(path("structure.sql"), path("001_a.sql"))?;
     push(&app, &[("003_c.sql", &runs("c"))], "--layout sqlx", 0, &[])?;

@@ -1,4 +1,4 @@
-//! Drizzle, Diesel, Supabase and Flyway's configuration in real tenants; version names, and the questions on a terminal.
+//! Tests the layouts of Drizzle, Diesel, Supabase and Flyway in real tenants, version names, and interactive prompts.
 
 use std::fs;
 use std::io::Write;

@@ -111,7 +111,7 @@ pub async fn drops_an_invalid_index(fleet: &Fleet) -> Result<()> {
     app.expect_sql("da-lat", INVALID_INDEXES, "0").await?;
     app.sql("da-lat", "DELETE FROM patient WHERE id = 2").await?;
 
-    // The build is interrupted while it waits for a transaction, and is tried again.
+    // The index build is interrupted while it waits for a transaction, and is retried.
     let long = app.long_transaction("da-lat").await?;
     let started = app.admin.json("tenant migrate da-lat --no-wait", 0)?;
     app.wait_blocked("da-lat").await?;

@@ -1,4 +1,4 @@
-//! No value of a row leaves the database's host in an error or a record, and the audit shows who used a table.
+//! No error or audit record carries a row's value off the database host, and the audit log shows who used a table.
 
 use std::path::Path;
 
@@ -43,7 +43,7 @@ const ERRORS: [&str; 28] = [
     "DO $$ BEGIN PERFORM name::int FROM patient; EXCEPTION WHEN OTHERS THEN RAISE 'failed: %', SQLERRM; END $$",
 ];
 
-/// What a person may type, with `{}` for a word of the value.
+/// Statements that a person might type. `{}` stands for a word of the planted value.
 const STATEMENTS: [&str; 12] = [
     "SELECT id FROM patient WHERE name = \"{} {}\"",
     "SELECT id FROM patient WHERE name = {}",
@@ -104,7 +104,7 @@ impl Planter {
         Ok(())
     }
 
-    /// Searches every file except PostgreSQL's own, and returns how many that were.
+    /// Searches every file except PostgreSQL's own, and returns the number of files searched.
     fn find_below(&self, path: &Path) -> Result<usize> {
         if path.is_file() {
             // A file may be replaced at any time.
@@ -151,7 +151,8 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     app.expect("tenant errors refused --reason import", 0, &[&row])?;
 
     for template in STATEMENTS {
-        // Most fail. A superuser's are logged before they run, and a query's with their error.
+        // Most of these fail.
+        // A superuser's statements are logged before they run, and those of `query` with their error.
         let _ = app.sql("planted", &planter.fill(template)).await;
         let mut query = app.admin.command("query --tenant planted");
         query.arg(planter.fill(template)).output()?;

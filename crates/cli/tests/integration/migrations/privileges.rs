@@ -1,4 +1,4 @@
-//! Privileges and row-level security do what the files say.
+//! Privileges and row-level security take effect as the migration files define them.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
@@ -11,7 +11,7 @@ const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(str
     FROM pg_class c WHERE relkind IN ('r', 'p') AND relnamespace = 'public'::regnamespace";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_file_states_about_access_holds() -> Result<()> {
+async fn access_rules_in_migration_files_take_effect() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     all_of([
         revoked_stays_revoked(&fleet).await.context("revoked"),
@@ -66,7 +66,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// The source has got its `search_path` after the file had run.
+/// The source database's `search_path` was set only after the migration file had run.
 async fn revoked_in_an_import(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "path").await?;
     let file = "CREATE SCHEMA s; CREATE TABLE log (id int); REVOKE UPDATE, DELETE ON log FROM CURRENT_USER;";
@@ -122,7 +122,7 @@ async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
     )
     .await?;
     app.create("old")?;
-    // As release 0.2 left it.
+    // Recreate the state that release 0.2 left.
     app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
     app.roll_out(
         &[("2_b.sql", "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;")],

@@ -90,7 +90,7 @@ impl Application {
         Ok(())
     }
 
-    /// Afterwards no transaction of an earlier release is running.
+    /// Waits for new commits in every tenant. After that, no transaction of an earlier release is running.
     async fn wait_for_commits(&self, writers: &mut JoinSet<Result<()>>) -> Result<()> {
         let counts = || self.commits.iter().map(|commits| commits.load(SeqCst));
         let before: Vec<usize> = counts().collect();

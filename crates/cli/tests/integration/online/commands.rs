@@ -14,7 +14,7 @@ use super::{
 use crate::console::person::Person;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dry_runs_say_how_tenants_would_move_and_a_drain_moves_them_so() -> Result<()> {
+async fn dry_runs_show_how_tenants_would_move_and_a_drain_does_the_same() -> Result<()> {
     let fleet = two_groups().start().await?;
     let app = with_tenant(&fleet).await?;
     app.onboard_movable("vinh").await?;
@@ -151,7 +151,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
     app.expect("rollout start app", 0, &[])?;
-    // Long enough for the rollout to have migrated a tenant that is free.
+    // In this time, the rollout would have migrated a tenant that was not being moved.
     tokio::time::sleep(Duration::from_secs(2)).await;
     app.expect_versions("hue=1")?;
     ensure!(operation(app, &started.id).await?.state() == State::Running);

@@ -1,4 +1,4 @@
-//! The source's agent limits a move's slot while it runs no step, and removes what an abandoned move has left.
+//! Between steps, the source's agent limits the WAL that a move's slot retains, and cleans up after abandoned moves.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::{
 use crate::backups::fixture::files_below;
 
 const ABANDONED: &str = "reeve_move_0123456789abcdef";
-/// The database's slots and publications, and the identity of its table without a key.
+/// Lists the database's slots and publications, and the replica identity of its table that has no key.
 const STATE: &str = "SELECT (SELECT count(*) FROM pg_replication_slots WHERE database = current_database()), \
     (SELECT count(*) FROM pg_publication), relreplident FROM pg_class WHERE relname = 'keyless'";
 
@@ -58,7 +58,7 @@ async fn an_abandoned_move_is_removed_and_an_open_one_only_beyond_the_wal_limit(
     fleet.shutdown().await
 }
 
-/// Creates what a move leaves that a restored registry does not know.
+/// Creates the leftovers of a move that a restored registry has no record of.
 async fn abandon_a_move(app: &Hospitals<'_>, slug: &str) -> Result<()> {
     let oid = app.sql(slug, "SELECT 'public.keyless'::regclass::oid").await?;
     let former =

@@ -18,7 +18,7 @@ use crate::fixtures::recovery::{self, RecoveryFixture, TIMEOUT, reeve, reeve_own
 const KEPT: [&str; 2] = ["before", "behind"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() -> Result<()> {
+async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
@@ -27,12 +27,11 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     reeve(&ashes, "cluster snapshot save", &[&file])?;
     onboard(&fleet, "behind").await?;
     offboard(&fleet, &departing).await?;
-    // Whoever joins now is not in the snapshot; a service that was there before is asked at the end.
     let seen = recovery::newest_revision(&fleet).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
-    // What was handed out last says that a tenant is gone.
-    let exported = until("the agent to keep all of it", TIMEOUT, async || {
+    // The deletion is the last change, so the export is complete once it has that record.
+    let exported = until("the agent to store all records", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
         let is_gone = all.any(|exported| matches!(exported.said, StatementBody::Gone(_)));
@@ -42,7 +41,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     ashes.lose_everything(&fleet)?;
     let again = export(&fleet, &folder)?;
-    ensure!(again == exported, "with no registry the agent gives out something else");
+    ensure!(again == exported, "the export differs without a registry");
 
     let args_for = |dir: &str, records: &Path| -> Vec<PathBuf> {
         let records = ["--records".into(), records.to_owned()];
@@ -64,7 +63,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     ensure!(made["heard"]["refused"].as_array().is_some_and(Vec::is_empty), "{made}");
     let _first = ashes.start_restored(&made)?;
 
-    let service = until("the restored node to let a service in", TIMEOUT, async || {
+    let service = until("the restored node to enroll a service", TIMEOUT, async || {
         Ok(fleet.service_client("after", &[]).await.ok())
     })
     .await?;
@@ -77,7 +76,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     }
     service.close().await;
 
-    // A person sees why it is fenced, and decides.
+    // An operator sees why the tenant is fenced, and deletes it.
     let exported = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
     let why = exported["tenant"]["fenced_because"][0].as_str();
     ensure!(why.is_some_and(|why| why.contains("recorded its deletion")), "{exported}");
@@ -90,15 +89,15 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records() -> Result<()> {
+async fn changes_missing_from_the_last_folder_are_recovered_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
-    // One is away from now on, and the only one whose folder is left in the end.
+    // One follower stays down from here on. In the end, only its stale folder survives.
     let leader = fleet.leader().await?.id();
     let survivor = fleet.nodes().iter().find(|node| node.id() != leader);
     let survivor = survivor.context("a follower")?;
-    until("the follower to have what was there before", TIMEOUT, async || {
+    until("the follower to catch up", TIMEOUT, async || {
         let newest = recovery::newest_revision(&fleet).await?;
         Ok((recovery::revision_of(survivor).await? >= newest).then_some(()))
     })
@@ -108,7 +107,7 @@ async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records
     let seen = recovery::revision_of(fleet.leader().await?).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
-    until("the agent to keep all of it", TIMEOUT, async || {
+    until("the agent to store all records", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
         let is_active = |body: &StatementBody| match body {
@@ -127,16 +126,19 @@ async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records
         [flag, ashes.target_away_from(&fleet, dir, survivor.id()).owned()].concat()
     };
     let without_records = reeve_owned(&ashes, &[], "cluster recover", &args_for("alone"))?;
-    ensure!(without_records["tenants"] == 1, "the folder knows of the second one: {without_records}");
+    ensure!(without_records["tenants"] == 1, "the stale folder has the second tenant: {without_records}");
     let exported = [args_for("new"), vec!["--records".into(), folder]].concat();
     let made = reeve_owned(&ashes, &[], "cluster recover", &exported)?;
-    ensure!(made["revision"].as_u64() > Some(seen), "{made}, and {seen} was seen");
+    ensure!(made["revision"].as_u64() > Some(seen), "the revision is not above {seen}: {made}");
     ensure!(fate(&made, "behind") == Some("came back"), "{made}");
     ensure!(made["tenants"] == 2, "{made}");
     ensure!(made["heard"]["refused"].as_array().is_some_and(Vec::is_empty), "{made}");
     let _first = ashes.start_restored(&made)?;
     for slug in KEPT {
-        ensure!(recovery::resolved_at(&fleet, &domain(slug)).await? > seen, "{slug} is from before");
+        ensure!(
+            recovery::resolved_at(&fleet, &domain(slug)).await? > seen,
+            "{slug} resolved at an old revision"
+        );
     }
     Ok(())
 }
@@ -167,7 +169,7 @@ async fn offboard(fleet: &Fleet, tenant: &str) -> Result<()> {
     Ok(())
 }
 
-/// As a person does it, beside the agent that runs.
+/// Runs `reeve-agent records export` while the agent is running, as an operator would.
 fn export(fleet: &Fleet, folder: &Path) -> Result<RecordExport> {
     let agent = fleet.agents().first().context("an agent")?;
     let file = folder.join("vn.records");
@@ -181,7 +183,7 @@ fn export(fleet: &Fleet, folder: &Path) -> Result<RecordExport> {
     Ok(RecordExport::from_bytes(&std::fs::read(&file)?)?)
 }
 
-/// The same statements, and nobody signed them.
+/// Writes a copy of the records with invalid signatures, and returns its folder.
 fn forge(ashes: &RecoveryFixture, exported: &RecordExport) -> Result<PathBuf> {
     let mut forged = exported.clone();
     for record in &mut forged.records {

@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
     commit: &'static str,
-    /// Unix time shortly after the fleet stopped, when all its certificates were valid. `None`: it is in the archive.
+    /// A Unix time just after the fleet stopped, when its certificates were valid. If `None`, the archive has the time.
     stopped_at: Option<i64>,
 }
 
@@ -199,7 +199,7 @@ async fn the_data_of_release_0_1_is_read_after_its_cluster_has_rotated_its_keys(
 
 impl ReleaseData {
     pub fn unpack(release: &Release) -> Result<ReleaseData> {
-        // `reeve` starts the registry's program for work on backups, so that one must be up to date too.
+        // `reeve` runs `reeve-registry` to work on backups, so that program must be up to date too.
         registry_program()?;
         let dir = tempfile::tempdir()?;
         let archive =

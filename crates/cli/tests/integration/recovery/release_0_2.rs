@@ -1,4 +1,5 @@
-//! Today's programs open what release 0.2 added to the stored data: keys, the audit store, policies, streams and events.
+//! Today's programs open what release 0.2 added to the stored data: keys, the audit store, policies, streams
+//! and events.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::net::TcpListener;
 
 use super::last_release::{RELEASE_0_2, RELEASE_0_3, Release, ReleaseData, TIMEOUT};
 
-/// Receives events at the address where `scripts/record-release.sh` did.
+/// Receives events at the address that `scripts/record-release.sh` used.
 #[derive(Clone, Default)]
 pub(super) struct Sink(Arc<Mutex<Vec<String>>>);
 
@@ -97,7 +98,7 @@ fn read_stores(release: &Release, cluster_version: u32, tenants: u32) -> Result<
     }
     stored.reeve("audit verify store --public-key audit.pub --checkpoint audit.checkpoint")?;
 
-    // The first is from before the tenant's backup key was replaced.
+    // The first backup predates the replacement of the tenant's backup key.
     for (name, rows) in [("first", 100), ("last", 170)] {
         let backup = stored.read(&format!("{name}-backup.json"))?;
         let id = backup.split('"').find(|word| word.starts_with("b_"));

@@ -30,7 +30,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     ashes.lose_everything(&fleet)?;
 
-    // The file is all there is, and it is believed only whole.
+    // Only the snapshot file is left. Verify it with the root key, without a key, and with the wrong key.
     let key = ashes.root_key();
     let whole = reeve(&ashes, "cluster snapshot verify", &[file.as_path(), Path::new("--root-key"), &key])?;
     ensure!(whole["inside"]["revision"] == saved["revision"], "{whole}");
@@ -48,7 +48,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let made = reeve(&ashes, "cluster snapshot restore", &arguments)?;
     let again = must_fail(&ashes, "cluster snapshot restore", &arguments)?;
     ensure!(again.contains("already exists"), "{again}");
-    ensure!(made["revision"].as_u64() > Some(seen), "{made}, and {seen} was seen");
+    ensure!(made["revision"].as_u64() > Some(seen), "the revision is not above {seen}: {made}");
     ensure!(made["cluster_id"] != made["from_cluster_id"], "{made}");
     let mutant = [("REEVE_MUTANT", "restore_without_leap")];
     let odd = [vec![file.clone()], target_for("odd").owned()].concat();
@@ -56,26 +56,26 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     ensure!(odd["revision"].as_u64() <= Some(seen), "the mutant went unnoticed: {odd}");
 
     let first = ashes.start_restored(&made)?;
-    // A watcher goes on from where it stood, which is behind the copy: what it knows may never have been.
+    // A watcher resumes from a revision after the snapshot. It may have seen lost changes, so it must list again.
     let output = recovery::resumed(&fleet, watched).await?;
     ensure!(
         matches!(&output, Event::Compacted(from) if from.oldest_revision > seen),
-        "it is not told to list anew: {output:?}"
+        "expected a Compacted event: {output:?}"
     );
     let (listed, revision) = recovery::listed(&fleet).await?;
-    ensure!(revision > seen, "time went back: {revision}");
+    ensure!(revision > seen, "the revision went back: {revision}");
     for (slug, _) in &before {
         ensure!(listed.contains(slug), "{slug} is missing in {listed:?}");
     }
-    // Hands, services and the old admin find it by themselves: the address is one that they know.
+    // Agents, services and the old admin reconnect by themselves, because the restored node has a known address.
     recovery::present(&fleet, &before).await?;
     let operation =
         tenants::create(fleet.api(), tenants::order("born-after", "born-after.example", "vn", "ehr"));
     let operation = tenants::ended(fleet.api(), &operation.await?.id, TIMEOUT).await?;
     ensure!(operation.state() == reeve_client::v1::operation::State::Done, "{operation:?}");
-    ensure!(recovery::resolved_at(&fleet, "born-after.example").await? > seen, "time went back");
+    ensure!(recovery::resolved_at(&fleet, "born-after.example").await? > seen, "the revision went back");
     for (slug, domain) in &before {
-        ensure!(recovery::resolved_at(&fleet, domain).await? > seen, "{slug} is from before");
+        ensure!(recovery::resolved_at(&fleet, domain).await? > seen, "{slug} resolved at an old revision");
     }
 
     // The audit log goes on in the same chains.
@@ -85,7 +85,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
     ensure!(output.contains("cluster.restore") && output.contains("snapshot.save"), "{output}");
 
-    // Others join as usual, and count as caught up although a million revisions never were.
+    // New nodes join as usual, and count as caught up although the restore skipped a million revisions.
     let second = ashes.join(&fleet, 2).await?;
     until("two voters", TIMEOUT, async || {
         let cluster = recovery::cluster(&fleet).await?;
@@ -109,7 +109,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     let mut others = fleet.nodes().iter().filter(|node| node.id() != leader.id());
     let (lost, survivor) = (others.next().context("a follower")?, others.next().context("another")?);
 
-    // One is destroyed; the two that are left go on, and then the leader is destroyed.
+    // Kill one follower, keep writing to the other two nodes, then kill those too.
     lost.kill9()?;
     load.reach(load.acked().len() + 6).await?;
     let seen = recovery::revision_of(survivor).await?;
@@ -141,7 +141,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees() -> Result<()> {
+async fn a_survivor_that_lost_the_end_of_its_log_is_recovered_only_with_confirmation() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
@@ -166,7 +166,7 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
         [args_for(dir), vec!["--confirm".into(), confirmation.into()]].concat()
     };
 
-    // What says how far the log went cannot be read, and the log is whole.
+    // The log is intact, but `durable.json`, which records its length, is unreadable.
     let mark = data.join("durable.json");
     let whole = std::fs::read(&mark)?;
     std::fs::write(&mark, b"{")?;
@@ -177,7 +177,7 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
         "{output}"
     );
     let made = reeve(&ashes, "cluster recover", &confirm("unmarked", &confirmation))?;
-    ensure!(made["from_revision"].as_u64() >= Some(seen), "{seen} was seen: {made}");
+    ensure!(made["from_revision"].as_u64() >= Some(seen), "expected at least revision {seen}: {made}");
     std::fs::write(&mark, whole)?;
 
     recovery::cut_log(&data, 4_000)?;
@@ -190,12 +190,12 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
     must_fail(&ashes, "cluster recover", &confirm("new", "yes"))?;
     let made = reeve(&ashes, "cluster recover", &confirm("new", &confirmation))?;
     let left = made["from_revision"].as_u64().context("no revision")?;
-    ensure!((1..seen).contains(&left), "{seen} was seen: {made}");
+    ensure!((1..seen).contains(&left), "expected a revision below {seen}: {made}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<()> {
+async fn scheduled_backups_continue_after_a_leader_change() -> Result<()> {
     let backup_dir = tempfile::tempdir()?;
     let settings =
         format!("[backup]\nevery_ms = 1000\nkeep = 2\nurl = \"file://{}\"", backup_dir.path().display());
@@ -217,7 +217,7 @@ async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<
     .await?;
     let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
     ensure!(output.contains("snapshot.keep"), "{output}");
-    // Nobody takes away what is being read.
+    // Stop the nodes, so that none prunes the backup while it is being verified.
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     let file = newest().context("no copy")?;
     let whole = reeve(
@@ -246,7 +246,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     load.reach(4).await?;
     let before = load.acked();
     load.stop().await;
-    // One backup may have begun before; the one after it has all of them.
+    // The next backup may have started before the last tenant was created. The one after it has every tenant.
     let marks = || -> Result<usize> {
         let objects = server.objects("reeve")?.into_iter();
         Ok(objects.filter(|name| name.ends_with(".kept")).count())
@@ -254,7 +254,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     let enough = marks()? + 2;
     until("two more backups", TIMEOUT, async || Ok((marks()? >= enough).then_some(()))).await?;
 
-    // What a person kept: the root key, and how the bucket is reached.
+    // The operator has kept only the root key and the bucket's settings.
     let settings = ashes.dir().join("registry.toml");
     std::fs::copy(fleet.dir().join("n1/registry.toml"), &settings)?;
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
@@ -272,7 +272,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     recovery::present(&fleet, &before).await
 }
 
-/// Backups each second, in the bucket of this server.
+/// Settings for one backup per second into this server's bucket.
 fn in_bucket(server: &Server) -> String {
     format!(
         "[backup]\nevery_ms = 1000\nkeep = 50\nurl = \"s3://backups/reeve\"\n[backup.s3]\nendpoint = \"{}\"\n\
@@ -284,9 +284,9 @@ fn in_bucket(server: &Server) -> String {
     )
 }
 
-/// The page that a person follows names the very options that the tests above use.
+/// The disaster recovery guide shows exactly the options that the tests above use.
 #[test]
-fn the_page_says_what_is_done_here() -> Result<()> {
+fn the_guide_shows_the_tested_options() -> Result<()> {
     let restore = ["--root-key", "--dir", "--admin", "--api", "--peer", "--http"];
     let recover = [&["--data-dir"], &restore[..]].concat();
     for (verb, options) in [

@@ -16,7 +16,7 @@ use url::Url;
 pub const CLIENT_SECRET: &str = "a secret: with+odd/characters";
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// tests/sso/provider.js.
+/// A running tests/sso/provider.js.
 pub struct Provider {
     pub issuer: String,
     pub process: Child,
@@ -52,7 +52,7 @@ impl Provider {
 #[derive(Debug)]
 pub struct Page {
     pub status: u16,
-    /// Where it redirects to, as a whole URL; empty if it does not.
+    /// The absolute URL of the redirect, or empty if there is none.
     pub location: String,
     pub set_cookies: Vec<String>,
     pub body: String,

@@ -153,7 +153,7 @@ impl World {
         Ok(browser)
     }
 
-    /// A node refuses an ended credential once it has applied the change.
+    /// Waits until every node has applied the latest change. Only then do all of them refuse a revoked credential.
     async fn catch_up(&self) -> Result<()> {
         for node in self.fleet.nodes() {
             node.api().identities().list_sessions(v1::ListSessionsRequest::default()).await?;
@@ -368,7 +368,7 @@ impl World {
         self.fleet.node(2)?.kill9()?;
         self.fleet.node(3)?.kill9()?;
         ensure!(self.is_signed_in(&mut browser).await?, "a session needs no quorum");
-        ensure!(self.me(&self.web, text(&token["token"])).await? == 200, "nor does a token");
+        ensure!(self.me(&self.web, text(&token["token"])).await? == 200, "a token needs no quorum");
         Ok(())
     }
 }

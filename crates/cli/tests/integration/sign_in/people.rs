@@ -1,4 +1,4 @@
-//! Records name people, and people who leave lose access.
+//! Audit records identify people by name, and people who leave lose access.
 
 use anyhow::{Result, ensure};
 use reqwest::Method;
@@ -16,7 +16,7 @@ fn lan(groups: Value) -> Value {
 }
 
 impl World {
-    /// Signs in whoever the provider is set to.
+    /// Signs in as the person that the provider is configured to return.
     pub(super) async fn signed_in_browser(&self) -> Result<Browser> {
         let mut browser = Browser::new()?;
         let callback = browser.callback(&self.provider, &self.web).await?;
@@ -60,7 +60,7 @@ impl World {
         Ok(())
     }
 
-    /// Providers leave the claim out for a person in no group.
+    /// Providers omit the groups claim for a person who is in no group.
     pub(super) async fn refused_sign_in(&self) -> Result<()> {
         for groups in [json!(["canteen"]), Value::Null] {
             self.provider.set(lan(json!(["dba"]))).await?;

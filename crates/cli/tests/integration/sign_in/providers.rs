@@ -139,7 +139,7 @@ impl World {
         self.expect_device_flow(overage(groups.collect()), "Admin").await?;
         let mut browser = self.signed_in_browser().await?;
         self.expect_device_flow(overage(Value::Null), "Authorization_RequestDenied: no consent").await?;
-        ensure!(self.is_signed_in(&mut browser).await?, "groups that cannot be read are not lost groups");
+        ensure!(self.is_signed_in(&mut browser).await?, "a failure to read the groups ended the session");
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Vault and KMS on a fleet, their outages and loss, and a kill at every step of a rotation.
+//! Tests Vault and KMS as key providers, including their outage and loss, and a kill at every step of a rotation.
 
 use std::process::Command;
 
@@ -84,7 +84,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     );
     app.expect(&format!("{change} --key-name other"), 4, &["permission denied"])?;
 
-    // A node that is down holds the change back.
+    // The change of provider waits for a node that is down.
     let late = fleet.node(3)?;
     late.stop().await?;
     app.expect(&format!("{change} --key-name reeve --no-wait"), 0, &["node 3 to open the new ring"])?;

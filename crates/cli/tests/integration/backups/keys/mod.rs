@@ -122,7 +122,7 @@ fn passphrase(app: &Hospitals<'_>, archive: &str, key: &str) -> Result<String> {
     Ok(line.with_context(|| format!("{command}: {config}"))?.to_owned())
 }
 
-/// The names of the group's archives, oldest first, once the store has so many.
+/// Waits until the store has `count` WAL archives of the group, and returns their names, oldest first.
 async fn wait_for_archives(app: &Hospitals<'_>, count: usize) -> Result<Vec<String>> {
     until("another WAL archive", TIMEOUT, async || {
         let mut names = Vec::new();
@@ -136,7 +136,7 @@ async fn wait_for_archives(app: &Hospitals<'_>, count: usize) -> Result<Vec<Stri
     .await
 }
 
-/// Has the registry decrypt a tenant's password for a new service.
+/// Fetches a tenant's password as a new service, which makes the registry decrypt it.
 async fn password(fleet: &Fleet, tenant_id: &str) -> Result<String> {
     until("a password", TIMEOUT, async || {
         let service = fleet.enroll(Role::Service, &format!("s-{}", reeve_client::request_id()), &[]).await?;

@@ -18,7 +18,7 @@ use crate::external::TIMEOUT;
 const MEMBERS: usize = 2;
 /// PostgreSQL refuses to run as root.
 const OS_USER: &str = "postgres";
-/// A root, and a certificate for the name that both members are reached by.
+/// Creates a root CA, and a certificate for the host name that both members share.
 const MAKE_CERTIFICATES: &str = "\
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=patroni -keyout ca.key -out ca.crt && \
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout server.key -out server.crt \
@@ -87,7 +87,7 @@ impl Patroni {
         }
     }
 
-    /// Returns while another session on the primary runs a statement with this text.
+    /// Waits until another session on the primary is running a statement with this text.
     pub async fn wait_for_statement(&self, text: &str) -> Result<()> {
         let query =
             "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE state = 'active' AND strpos(query, $1) > 0)";

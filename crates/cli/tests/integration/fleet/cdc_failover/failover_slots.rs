@@ -34,7 +34,7 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name())).await?;
     fleet.restore_host(old.name())?;
 
-    // The workers that copy slots wait for this primary's answer. Its own slot was a copy once.
+    // The standbys' slot sync workers hang on the frozen primary. That primary's own slot began as a synced copy.
     let old = it.wait_until_standbys_are_ready().await?;
     let freeze = async {
         fleet.freeze_host(old.name())?;
@@ -111,7 +111,7 @@ async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// `None`: the test is reported as skipped.
+/// Returns `None`, and reports the test as skipped, if PostgreSQL 18 is not available.
 fn on_postgres_18() -> Result<Option<Builder>> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
     let found = Command::new(script).output()?;

@@ -1,4 +1,4 @@
-//! Kills of the sink, the agent and the primary, and whatever else takes a stream's slot away.
+//! Change streams after kills of the sink, the agent and the primary, and after other losses of their slot.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()
         it.app.expect_sql("hue", &decoded, "t").await.map(Some)
     })
     .await?;
-    // Time in which an agent that did not wait would send it.
+    // An agent that did not wait for replication would send the row within this time.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let rows = it.consumer.replica(&it.tenant).rows("public.visit");
     ensure!(rows.iter().all(|row| row["note"] != "unreplicated"), "it was sent early");

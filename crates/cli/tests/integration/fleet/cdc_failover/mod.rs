@@ -1,4 +1,4 @@
-//! Change streams where they meet replication: a consumer that applies one ends with the database's rows.
+//! Change streams in replicated groups: a consumer that applies a stream ends up with the database's rows.
 
 mod failover_slots;
 mod faults;
@@ -27,11 +27,11 @@ const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::te
     DELETE FROM visit WHERE id = currval('visit_id_seq') - 20 AND id % 3 = 0";
 const ROWS: &str = "SELECT coalesce(json_agg(visit ORDER BY id), '[]') FROM visit";
 const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
-/// Without a standby's copies, which PostgreSQL 17 added.
+/// Counts the logical slots, except those that a standby syncs from its primary (PostgreSQL 17 and later).
 const OWN_SLOTS: &str = "SELECT count(*) FROM pg_replication_slots s \
     WHERE slot_type = 'logical' AND NOT to_jsonb(s) @> '{\"synced\": true}'";
 const WRITERS: usize = 2;
-/// Commits before a fault, and again after it.
+/// The number of commits to wait for before a fault, and again after it.
 const COMMITS_AROUND: u64 = 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +57,7 @@ async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()>
     let strays = "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')";
     it.app.sql("hue", strays).await?;
     it.app.sql("hue", "CREATE PUBLICATION reeve_cdc_other").await?;
-    // These two, and nothing of the stream's.
+    // The scan reports these two objects, and none that belongs to the stream.
     let found = ["F13: replication slot debezium", ", and 1 more"];
     it.app.expect("isolation scan hue", 10, &found)?;
     drop(it);
@@ -150,7 +150,7 @@ impl<'a> Streamed<'a> {
         self.app.eventually("cdc status hue", has_it).await
     }
 
-    /// Waits until the stream's status names no standby, and returns the primary.
+    /// Waits until the stream's status has no warning about a standby, and returns the primary.
     async fn wait_until_standbys_are_ready(&self) -> Result<&'a Agent> {
         let primary = self.app.fleet.wait_replicated(GROUP).await?;
         self.converge().await?;

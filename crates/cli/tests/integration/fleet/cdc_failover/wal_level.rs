@@ -14,7 +14,7 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     let mut fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::without_stream(&fleet, &["vn"]).await?;
     fleet.wait_replicated(GROUP).await?;
-    // All that such a group lacks. The next change of a setting rewrites postgresql.conf.
+    // A group from release 0.2 lacks only this file. The next change of a setting rewrites postgresql.conf.
     for member in fleet.members(GROUP) {
         std::fs::remove_file(member.postgres().data_dir().join("reeve_logical_wal"))?;
     }
@@ -50,7 +50,7 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     it.restart("logical").await?;
     drop(it);
     let later = fleet.add_member(GROUP, "vn").await?;
-    // Its first answer counts, because a new member also carries out the group's last restart request.
+    // Check the first response, because a new member also carries out the group's last restart request.
     let first = until("the new standby to answer", TIMEOUT, async || {
         later.postgres().ask("postgres", "SHOW wal_level").await.map(Some)
     });
@@ -85,7 +85,7 @@ async fn a_standby_that_could_not_continue_a_stream_is_named_and_gets_no_switcho
     fleet.shutdown().await
 }
 
-/// Until every member of the group shows that its next restart lowers `wal_level`.
+/// Waits until every member of the group shows that its next restart lowers `wal_level`.
 async fn wait_until_lowered(it: &Streamed<'_>) -> Result<()> {
     let count = it.app.fleet.members(GROUP).len();
     until("a pending wal_level", TIMEOUT, async || {

@@ -20,7 +20,7 @@ async fn a_teams_own_tool_migrates_the_template_and_each_tenant() -> Result<()> 
 }
 
 impl Channel<'_> {
-    /// `flags` begin with the version's name.
+    /// Builds a `rollout exec` command. `flags` must start with the version's name.
     fn exec_command(&self, flags: &str, program: &[&str]) -> Command {
         let words = format!("rollout exec {} --timeout 300s --name {flags}", self.name);
         let mut command = self.admin.command(&words);

@@ -28,7 +28,7 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "column").await?;
     expect_working(&app).await.context("after DDL")?;
 
-    // Only the check in the pause can find this.
+    // Only the check during the switch's pause can detect this.
     failpoints.set("follow_changes forward closed")?;
     let moving = start_move(&app, "hue --to eu").await?;
     failpoints.reached().await?;
@@ -103,7 +103,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     source.postgres().kill9()?;
     app.admit(TENANT, 5).await?;
 
-    // An old transaction keeps attempts from beginning, until the switch is forced.
+    // No switch attempt starts while an old transaction is open, unless the switch is forced.
     let long = app.pool(TENANT).await?.begin().await?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     app.expect("tenant switch hue --no-wait", 0, &[])?;
@@ -116,7 +116,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     failpoints.reached().await?;
     ensure!(long.commit().await.is_err(), "the transaction outlived the switch");
 
-    // Enough rounds for a failing probe to become a finding, and for a failing login to count.
+    // Wait for enough rounds that a failing probe would become a finding, and a failing login would be reported.
     tokio::time::sleep(Duration::from_secs(6)).await;
     app.expect_sql(TENANT, CAN_CONNECT, "f").await?;
     let report = app.admin.json("isolation report --closed", 0)?;

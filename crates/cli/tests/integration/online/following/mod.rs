@@ -52,7 +52,7 @@ INSERT INTO queue VALUES (currval('patient_id_seq'));
 INSERT INTO "Cache; ""x""" (value) VALUES (E'a\tb');
 SELECT currval('patient_id_seq')"#;
 
-/// Run just before the last attempt holds the clients, so that only the pause can copy it.
+/// Changes made just before the last switch attempt holds the clients, so they can only be copied during the pause.
 const LAST_MOMENT: &str = r#"
 REFRESH MATERIALIZED VIEW CONCURRENTLY census; REFRESH MATERIALIZED VIEW emptied WITH NO DATA; REFRESH MATERIALIZED VIEW filled;
 SELECT setval('ticket', 700, false); DELETE FROM "Cache; ""x""" WHERE id % 2 = 0"#;
@@ -195,7 +195,7 @@ async fn with_tenant<'a>(fleet: &'a Fleet, flags: &str) -> Result<Channel<'a>> {
     Ok(app)
 }
 
-/// Returns the operation's id. The load truncates from the end of the dump on: a `TRUNCATE` waits for any dump.
+/// Starts a move, and returns its id. The writer starts truncating only after the dump, which would block `TRUNCATE`.
 async fn start(app: &Channel<'_>, failpoints: &Failpoints, flags: &str) -> Result<String> {
     let pool = app.pool("hue").await?;
     sqlx::query("DELETE FROM truncating").execute(&pool).await?;
@@ -212,7 +212,7 @@ fn is_ready(progress: &v1::MoveProgress) -> bool {
     progress.phase() == v1::MovePhase::Ready
 }
 
-/// Fails at once if the move ends instead.
+/// Waits until the move's progress passes a check. Fails at once if the move ends first.
 async fn wait_for(
     app: &Channel<'_>,
     id: &str,
@@ -240,12 +240,12 @@ async fn done(app: &Channel<'_>, id: &str) -> Result<String> {
     Ok(format!("{:?}", ended.steps).replace("\\'", "'"))
 }
 
-/// A service that writes all the time. It has the ids of the patients whose commits were acknowledged.
+/// A service that writes continuously. Holds the ids of the patients whose commits were acknowledged.
 #[derive(Default)]
 struct Load(Mutex<Vec<i64>>);
 
 impl Load {
-    /// Writes until `work` ends. Only a closed source may fail a write.
+    /// Writes until `work` ends. A write may fail only because the source is closed.
     async fn during<T>(&self, app: &Channel<'_>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let service = app.service.clone();
         let (send, mut acknowledged) = tokio::sync::mpsc::unbounded_channel();

@@ -14,7 +14,7 @@ use tempfile::{NamedTempFile, TempDir};
 use crate::migrations::fixture::Channel;
 use crate::online::{TIMEOUT, wait_ready};
 
-/// Of the role `app`. No output may contain it.
+/// The password of the role `app`. No output may contain it.
 pub const PASSWORD: &str = "pa:ss/w@rd 7";
 pub const ENCODED_PASSWORD: &str = "pa%3Ass%2Fw%40rd%207";
 /// Needs quotes in SQL.
@@ -38,7 +38,7 @@ pub struct OldServer {
 }
 
 impl OldServer {
-    /// Of the version that the fleet's servers have.
+    /// Starts a server of the same PostgreSQL version as the fleet's.
     pub fn start(settings: &str) -> Result<OldServer> {
         let installed =
             (15..=18).rev().map(|major| PathBuf::from(format!("/usr/lib/postgresql/{major}/bin")));
@@ -47,7 +47,7 @@ impl OldServer {
         OldServer::start_from(&bin.context("install PostgreSQL, or set REEVE_TEST_PG_BIN")?, settings)
     }
 
-    /// TCP needs a password, and the socket none.
+    /// Starts a server from the programs in `bin`. TCP connections need a password, and socket connections do not.
     pub fn start_from(bin: &Path, settings: &str) -> Result<OldServer> {
         let server = OldServer::new(bin)?;
         let arguments =
@@ -87,7 +87,7 @@ impl OldServer {
              shared_buffers = 16MB\n{settings}\n"
         );
         fs::write(self.folder().join("data/postgresql.conf"), own)?;
-        // It fails if the server is not running.
+        // This fails harmlessly if the server is not running.
         self.command("pg_ctl").arg("stop").output()?;
         let log = self.folder().join("log");
         succeed(self.command("pg_ctl").args(["start", "--log"]).arg(log)).map(drop)
@@ -97,7 +97,7 @@ impl OldServer {
         self.folder.path()
     }
 
-    /// One of PostgreSQL's programs, or another by its whole path, as the server's user.
+    /// Builds a command that runs as the server's user. `program` is one of PostgreSQL's programs, or an absolute path.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin.join(program));
         command

@@ -57,7 +57,7 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_returns() -> Res
     a_pooler_is_refused(&app, &old).await.context("PgBouncer")?;
     old.expect_untouched()?;
 
-    // Its ledger is rewritten by the load. The superuser imports it through the socket.
+    // The load rewrites this former tenant's migration ledger. The superuser imports it through the socket.
     app.onboard("vn", &["left"]).await?;
     let dump = old.folder().join("left.dump");
     app.expect(&format!("tenant export left {}", dump.display()), 0, &[])?;

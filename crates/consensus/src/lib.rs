@@ -92,7 +92,7 @@ pub enum Unavailable {
     /// No leader responded in time. Retry with the same request id.
     #[error("no leader answered within the deadline; retry with the same request_id")]
     NoLeader,
-    /// This node is behind.
+    /// This node has not applied the requested revision yet.
     #[error("this node has not caught up to revision {requested}")]
     NotCaughtUp {
         /// The revision that was asked for.
@@ -105,8 +105,9 @@ pub enum Unavailable {
 
 /// A handle to one node's Raft instance. Cheap to clone.
 ///
-/// The compiler proves that a future is `Send` by visiting every type that it holds, and a trait object ends that search.
-/// So the fields are behind one, and the most used methods return boxed futures, which are also compiled only once.
+/// The compiler proves that a future is `Send` by visiting every type that it holds, and a trait object ends that
+/// search. So the fields are behind one, and the most used methods return boxed futures, which are also compiled only
+/// once.
 #[derive(Clone)]
 pub struct Consensus(Handle);
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! a node's durable index ─(status response)─► leader ─(status)─► all nodes, which save it
-//! each request to a node, and each vote response, carries that node's saved index ─► its log ends earlier: it stops
+//! requests and vote responses carry the index saved for the receiver ─► if its log ends earlier, the receiver stops
 //! ```
 //! A reported index is both flushed and applied, so it is never truncated, and node ids are never reused. A node that
 //! kept its data is therefore never stopped by this check. One wrong index would stop a node permanently, so a follower

@@ -38,8 +38,8 @@ impl Consensus {
         })
     }
 
-    /// Until a change is committed, the cluster may need a majority of both the old and the new voters. A node that stops
-    /// then could block all writes until it is back.
+    /// Until a change is committed, the cluster may need a majority of both the old and the new voters. A node that
+    /// stops then could block all writes until it is back.
     async fn end_change(&self) {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
         let finished =

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! added to State ─► learner ─► caught up, archive complete ─► voter        removed from State ─► not a member
-//! a joint configuration, which a leader of release 0.3 or earlier may leave behind, is finished
+//! a leader of release 0.3 or earlier may leave a joint configuration ─► the next leader finishes it
 //! ```
 
 pub(crate) mod archive_status;

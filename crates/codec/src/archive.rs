@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, Reader};
 
-/// All that one revision left behind.
+/// What the archive stores for one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
@@ -21,7 +21,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// What an applied entry left; nothing when nothing happened.
+    /// The change that an applied entry made, or `None` if it changed nothing.
     pub fn of(applied: &Applied) -> Option<Change> {
         let record = Some(applied.record.clone()?);
         Some(Change {
@@ -41,9 +41,10 @@ pub fn decode(bytes: &[u8]) -> Result<Change, DecodeError> {
     crate::read(bytes)
 }
 
-/// Reads changes that follow each other, up to the last byte.
+/// Decodes a sequence of changes, which must use all of the bytes.
 pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
-    // The reader does not tell its position, so a nil marks the end. A truncated change never reaches that mark.
+    // The reader does not expose its position, so append a nil as an end marker. A truncated change swallows the
+    // marker, which makes decoding fail.
     const NIL: u8 = 0xc0;
     let bytes = [bytes, &[NIL]].concat();
     let (mut reader, mut changes) = (Reader::from_read_ref(&bytes), Vec::new());
@@ -59,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_of_changes_is_read_whole_or_refused() {
+    fn a_sequence_of_changes_is_decoded_completely_or_refused() {
         let changes = [1, 2].map(|revision| Change {
             revision: Revision(revision),
             events: Arc::new([]),

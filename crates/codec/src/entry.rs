@@ -11,7 +11,7 @@ use crate::DecodeError;
 /// reads both.
 pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
-    // The log's cache holds thousands of entries, and counts their lengths.
+    // The log's cache holds thousands of entries and accounts only for their lengths, not for spare capacity.
     bytes.shrink_to_fit();
     Ok(bytes)
 }
@@ -29,7 +29,7 @@ mod tests {
 
     use super::*;
 
-    /// The domain's own log of the newest version, which has every command.
+    /// The entries of the domain's newest golden log, which contains every command.
     fn every_command() -> Vec<Entry> {
         let file = format!("../domain/tests/golden/replay/v{}.hex", Versions::KNOWN.max);
         let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
@@ -44,7 +44,7 @@ mod tests {
             let bytes = encode(&entry).unwrap();
             assert_eq!(decode(&bytes).unwrap(), entry);
             assert!(bytes.windows(16).any(|part| part == entry.seed.salt));
-            assert!(bytes.windows(5).any(|part| part == b"\xa4salt"), "a field has its name");
+            assert!(bytes.windows(5).any(|part| part == b"\xa4salt"), "fields are encoded by name");
             assert_eq!(bytes.capacity(), bytes.len());
         }
     }

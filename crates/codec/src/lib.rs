@@ -1,7 +1,7 @@
 //! The MessagePack bytes of log entries, State and the archive.
 //!
-//! serde generates code for each pair of a type and a reader or writer, in the crate that names the pair. For State, that
-//! code takes minutes to optimize. So this crate has one reader, one writer, and no generic public function.
+//! serde generates code for each pair of a type and a reader or writer, in the crate that names the pair. For State,
+//! that code takes minutes to optimize. So this crate has one reader, one writer, and no generic public function.
 
 pub mod archive;
 pub mod entry;
@@ -16,12 +16,12 @@ use rmp_serde::decode::ReadRefReader;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// Holds a usual entry.
+/// Large enough for a typical entry.
 const BUFFER_BYTES: usize = 1 << 10;
 
 type Reader<'a> = rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>;
 
-/// Writes a value with its fields' names. An error of `to` is among the sources of the returned one.
+/// Writes a value with its field names. An error from `to` is kept in the source chain of the returned error.
 fn write(value: &impl Serialize, mode: BytesMode, to: &mut dyn Write) -> io::Result<()> {
     let writer = rmp_serde::Serializer::new(BufWriter::with_capacity(BUFFER_BYTES, to));
     let mut writer = writer.with_struct_map().with_bytes(mode);
@@ -42,7 +42,7 @@ fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     T::deserialize(&mut Reader::from_read_ref(bytes))
 }
 
-/// Reads one value that takes all of these bytes.
+/// Reads one value, and fails if bytes are left over.
 fn read_exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     let mut reader = Reader::from_read_ref(bytes);
     let value = T::deserialize(&mut reader)?;

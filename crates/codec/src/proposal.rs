@@ -8,30 +8,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
 
-/// An entry on its way to the leader, with what the leader needs to decide again.
+/// An entry that is forwarded to the leader, with what the leader needs to authorize it again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedProposal {
     pub entry: Entry,
-    /// The verified caller, in policy's own words.
+    /// The verified caller, encoded by the registry's policy check.
     #[serde(with = "serde_bytes")]
     pub caller: Vec<u8>,
 }
 
-/// What the leader made of a proposal.
+/// The leader's response to a proposal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderDecision {
     Committed(Committed),
-    /// Policy said no, here at the leader.
+    /// The leader refused the proposal without writing it.
     Refused(Refusal),
-    /// This node does not lead; nothing was written, or it is not known what was.
+    /// The caller must retry, for example because this node is not the leader. The entry may have been written.
     Again,
 }
 
-/// What applying an entry answered.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
-    /// State's revision after it.
+    /// State's revision after the entry.
     pub revision: Revision,
     pub outcome: Result<Answer, Refusal>,
 }

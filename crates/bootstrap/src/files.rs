@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 /// All files with a private key. Git and Docker read these patterns alike.
 const KEY_PATTERNS: [&str; 3] = ["**/*.key", "**/*.key.pem", "**/bootstrap.json"];
 
-/// Has git, and a build of an image from this folder, skip the keys in and below it. Existing lines are kept.
+/// Adds the key patterns to this folder's `.gitignore` and `.dockerignore`. Existing lines are kept.
 pub fn ignore_keys(dir: &Path) -> Result<()> {
     for path in [".gitignore", ".dockerignore"].map(|name| dir.join(name)) {
         let at = || format!("writing {}", path.display());
@@ -28,12 +28,12 @@ pub fn ignore_keys(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file that everyone may read, making its folder.
+/// Writes a world-readable file, and creates its folder.
 pub fn write(path: &Path, text: &str) -> Result<()> {
     write_mode(path, text, 0o644)
 }
 
-/// Writes a file that only its owner may read, making its folder.
+/// Writes a file that only its owner may read, and creates its folder.
 pub fn write_secret(path: &Path, text: &str) -> Result<()> {
     write_mode(path, text, 0o600)
 }

@@ -6,7 +6,7 @@
 //! dir/        root.key                 the key provider's file, the same on each node
 //! dir/n1/     registry.toml node.crt node.key.pem root.crt data/bootstrap.json
 //! ```
-//! The first node reads bootstrap.json once, seals what is secret in it, and deletes it.
+//! The first node reads bootstrap.json once, encrypts its secrets, and deletes it.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -19,42 +19,42 @@ use zeroize::Zeroizing;
 use crate::files::{write, write_secret};
 use crate::node_config::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 
-/// What a new cluster shall be.
+/// The options for a new cluster.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
-    /// Its name: the trust domain of every identity in it.
+    /// The cluster's name, which is the trust domain of every identity in it.
     pub cluster: String,
     /// Where everything is written; must not hold a cluster yet.
     pub dir: PathBuf,
     /// The first admin's name.
     pub admin: String,
     pub regions: Vec<Region>,
-    /// Where the first node listens, and under which addresses others find it.
+    /// The addresses that the first node listens on and advertises.
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
-    /// Where the first node reaches peers that are not to be dialled at their own address.
+    /// Addresses at which the first node dials peers instead of their advertised ones.
     pub peers: Vec<(u64, String)>,
     /// Further settings of the first node, as tables of its configuration file.
     pub settings: toml::Table,
 }
 
-/// A jurisdiction to begin with.
+/// A region (jurisdiction) that the cluster starts with.
 #[derive(Clone, Debug, Serialize)]
 pub struct Region {
     pub name: String,
     pub display_name: String,
 }
 
-/// Where what was made can be found.
+/// The id and the files of a new cluster.
 #[derive(Clone, Debug)]
 pub struct NewCluster {
     pub cluster_id: String,
     /// Configuration of the first node, ready to run.
     pub config: PathBuf,
     pub admin: IdentityFiles,
-    /// Keep it offline.
+    /// The root CA's private key, which should be kept offline.
     pub root_key: PathBuf,
-    /// The key provider's file, to be carried to each further node.
+    /// The key provider's file, which must be copied to each further node.
     pub provider_key: PathBuf,
 }
 
@@ -73,19 +73,19 @@ impl IdentityFiles {
         IdentityFiles { cert: dir.join("admin.crt"), key: dir.join("admin.key"), ca: dir.join("root.crt") }
     }
 
-    /// Whether they can be read and the certificate has expired.
+    /// Whether the files can be read and the certificate has expired.
     pub fn has_expired(&self) -> bool {
         self.load().is_ok_and(|held| held.not_after() <= SystemTime::now())
     }
 
-    /// Reads them.
+    /// Loads the files as credentials.
     pub fn load(&self) -> Result<Credentials> {
         Credentials::from_files(&self.cert, &self.key, &self.ca)
             .with_context(|| format!("identity {}", self.cert.display()))
     }
 }
 
-/// What the first node finds in its data folder, once.
+/// The content of `bootstrap.json`, which the first node reads once.
 #[derive(Serialize)]
 struct Bootstrap<'a> {
     cluster: &'a str,
@@ -98,12 +98,12 @@ struct Bootstrap<'a> {
     node_id: u64,
     api_address: &'a str,
     peer_address: &'a str,
-    /// Over all of it: a cluster that is founded on a flipped bit would be another one than was asked for.
+    /// A checksum of all other fields, so that a flipped bit cannot bootstrap a different cluster.
     crc32c: u32,
 }
 
 impl Bootstrap<'_> {
-    /// As the registry reads it: each field and each region's two names, a zero byte behind each.
+    /// Computes the checksum as the registry does: over each field and each region's two names, each followed by a NUL.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [
@@ -127,7 +127,7 @@ impl Bootstrap<'_> {
 
 const FIRST_NODE: u64 = 1;
 
-/// Makes a cluster's authorities, first node and first admin; nothing is started.
+/// Writes the files of a cluster's CAs, first node and first admin. It starts nothing.
 pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let dir = &options.dir;
     let node_dir = dir.join("n1");
@@ -157,7 +157,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
-    // In one field, because release 0.1 refuses a field that it does not know.
+    // Both keys go into one field, because release 0.1 refuses unknown fields.
     let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,
@@ -179,7 +179,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     Ok(NewCluster { cluster_id, config, admin: admin_files, root_key: dir.join("ca/root.key"), provider_key })
 }
 
-/// Gives the admin a new certificate from the root kept in `dir/ca`: for one that has expired.
+/// Replaces the admin's expired certificate, using the root CA in `dir/ca`.
 pub fn renew_admin(cluster: &str, dir: &Path, admin: &str) -> Result<()> {
     let read = |name: &str| {
         let path = dir.join("ca").join(name);
@@ -223,7 +223,7 @@ fn certify(issuer: &Issuer, id: &SpiffeId, usage: &Usage, files: &IdentityFiles,
     write(&files.ca, root)
 }
 
-/// The names a node's certificate carries: the hosts it is advertised under.
+/// The host names for a node's certificate, taken from its advertised addresses.
 fn hosts(advertise: &AdvertisedAddresses) -> Result<Vec<String>> {
     let mut hosts = Vec::new();
     for address in [&advertise.api, &advertise.peer] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_begun_once() {
+    fn a_cluster_cannot_be_initialized_twice() {
         let dir = tempfile::tempdir().unwrap();
         let founded = cluster_init(&options(dir.path())).unwrap();
         let admin = founded.admin.load().unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_for_their_owner_alone() {
+    fn secrets_are_readable_only_by_their_owner() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let founded = cluster_init(&options(dir.path())).unwrap();

@@ -18,7 +18,7 @@ pub struct ListenAddresses {
     pub http: String,
 }
 
-/// Addresses at which others find it.
+/// Addresses at which clients and peers reach a node.
 #[derive(Clone, Debug, Serialize)]
 pub struct AdvertisedAddresses {
     pub api: String,
@@ -30,9 +30,9 @@ pub struct AdvertisedAddresses {
 pub struct NodeConfig {
     pub cluster: String,
     pub node_id: u64,
-    /// Log, snapshots and archive.
+    /// The folder for the log, the snapshots and the archive.
     pub data_dir: PathBuf,
-    /// The configuration file and the identity.
+    /// The folder for the configuration file and the node's certificate and key.
     pub dir: PathBuf,
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
@@ -54,7 +54,7 @@ impl NodeConfig {
         }
     }
 
-    /// Writes it and gives back where.
+    /// Writes the configuration file, and returns its path.
     pub fn write(&self, path: &Path) -> Result<PathBuf> {
         let identity = self.identity_files();
         let mut top = Table::new();

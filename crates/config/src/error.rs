@@ -18,7 +18,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// One key is wrong. `load` adds where it was set.
+    /// An error about one key. `load` adds where the key was set.
     pub fn field(key: impl Into<String>, why: impl Into<String>) -> Error {
         Error { key: key.into(), why: why.into(), location: None }
     }
@@ -60,7 +60,7 @@ impl Error {
     }
 
     pub(crate) fn located(mut self, origins: &BTreeMap<String, Origin>, file: Option<&Path>) -> Error {
-        // The error of a list's item has the item's index at the end of its key.
+        // An error in a list item has the item's index at the end of its key.
         let is_index = |(_, last): &(&str, &str)| last.parse::<usize>().is_ok();
         let list = self.key.rsplit_once('.').filter(is_index).map(|(list, _)| list);
         if let Some(list) = list.filter(|_| !origins.contains_key(&self.key)) {
@@ -77,7 +77,7 @@ impl Error {
     }
 }
 
-/// Puts serde's name of a type in the terms of a TOML file.
+/// Translates serde's name of a type into words that fit a TOML file.
 fn describe(expected: &str) -> &str {
     match expected {
         "u16" => "a whole number from 0 to 65535",

@@ -32,7 +32,7 @@ impl Layer {
     pub(crate) fn of_file(path: &Path) -> Result<Layer, Error> {
         let text = std::fs::read_to_string(path)
             .map_err(|error| Error::field("--config", format!("cannot read {}: {error}", path.display())))?;
-        // The parser's own text quotes the line, which may hold a secret.
+        // Do not show the parser's full error: it quotes the line, which may hold a secret.
         let values = Toml::from_str(&text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
             let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
@@ -67,7 +67,7 @@ impl Layer {
         Ok(Layer { source: Source::Flags, values })
     }
 
-    /// The values under the keys that the program reads, with units converted. Records where each was set.
+    /// Returns the values under their canonical keys, with units converted. Records in `origins` where each was set.
     pub(crate) fn resolve(
         self,
         defaults: &serde_json::Value,

@@ -1,4 +1,4 @@
-//! Prints the settings as they were understood, one line each.
+//! Prints the effective settings, one per line.
 
 use serde::Serialize;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Durations and sizes written with a unit. The name of a numeric key decides, so a new key needs no code here.
+//! Durations and sizes written with a unit. The unit follows from a numeric key's name, so a new key needs no code
+//! here.
 //!
 //! | Key | Also accepted |
 //! |---|---|

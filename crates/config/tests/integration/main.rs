@@ -44,7 +44,7 @@ struct Job {
     calls_per_s: u64,
 }
 
-/// Errors call the file `app.toml`.
+/// Loads settings from the text of a file, which errors call `app.toml`.
 fn load(text: &str, env: &[(&str, &str)], flags: &[&str]) -> Result<Layered<Config>, String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("app.toml");

@@ -19,8 +19,8 @@ pub fn of_chain(chain_pem: &str) -> String {
     join(blocks(chain_pem).iter().skip(2))
 }
 
-/// What to trust after the registry has returned this chain: its roots, and those in `trusted_pem` that are not the
-/// cluster's. The text is unchanged if the cluster's roots are.
+/// The roots to trust after the registry has returned this chain: the chain's roots, plus the roots of other clusters
+/// in `trusted_pem`. If this cluster's roots have not changed, `trusted_pem` is returned as it is.
 pub fn updated(trusted_pem: &str, chain_pem: &str) -> String {
     let carried = of_chain(chain_pem);
     let wanted = blocks(&carried);
@@ -82,7 +82,7 @@ fn split<'a>(trusted_pem: &'a str, roots: &[Block<'_>]) -> (Vec<Block<'a>>, Vec<
     blocks(trusted_pem).into_iter().partition(|block| organization(block) == cluster)
 }
 
-/// A root names its cluster as its organization.
+/// A root's organization, which is the name of its cluster.
 fn organization(block: &Block<'_>) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(&block.der).ok()?;
     let name = certificate.subject().iter_organization().next()?.as_str().ok()?.to_owned();
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::{Authority, Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca, token};
 
-    /// A chain under the first root that carries all of them, and its issuing CA.
+    /// Returns a chain that is issued under the first root and carries all roots, and its issuing CA.
     fn chain(roots: &[&Authority]) -> (String, String) {
         let now = SystemTime::now();
         let issuing = ca::issuing(roots[0], "hospital", now).unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_issuing_ca_needs_the_roots_own_key_and_ends_with_it() {
+    fn an_issuing_ca_needs_the_roots_own_key_and_never_outlives_it() {
         let now = SystemTime::now();
         let root = ca::root("hospital", now).unwrap();
         let end = |pem: &str| certificates(pem)[0].not_after;

@@ -25,15 +25,15 @@ pub const ISSUING_TTL: Duration = Duration::from_secs(DAY.as_secs() * 730);
 pub const NODE_TTL: Duration = Duration::from_secs(DAY.as_secs() * 7);
 pub const AGENT_TTL: Duration = DAY;
 pub const SERVICE_TTL: Duration = DAY;
-/// By default, how long a session lasts, and with it the certificate of a person who used single sign-on.
+/// The default lifetime of a session, and of the certificate of a person who used single sign-on.
 pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3_600);
-/// By default, how long after their last command a person can still run the next one.
+/// By default, how long a person can go without running a command before their certificate expires.
 pub const PERSON_IDLE: Duration = Duration::from_secs(DAY.as_secs() * 30);
-/// The CLI renews the certificate that it used once that is this old.
+/// The CLI renews its certificate when that is older than this.
 pub const CLI_RENEWS_AFTER: Duration = Duration::from_secs(3_600);
 pub const PERSON_TTL: Duration = PERSON_IDLE.saturating_add(CLI_RENEWS_AFTER);
-/// How far before now a certificate begins. Whoever signs may be an hour ahead, and whoever judges an hour behind: they
-/// still understand each other, and what was signed meanwhile is good when the clocks are right again.
+/// How far a certificate's start is backdated. It tolerates an issuer whose clock is an hour ahead and a verifier whose
+/// clock is an hour behind, and such certificates stay valid after the clocks are corrected.
 pub const SKEW: Duration = Duration::from_secs(3 * 3_600);
 const SERIAL_BYTES: usize = 20;
 const COMMON_NAME_BYTES_MAX: usize = 64;
@@ -48,11 +48,11 @@ pub struct Authority {
 /// What a leaf may be used for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// Answers and calls: client and server authentication under these DNS names and addresses.
+    /// Client and server authentication, under these DNS names and addresses.
     Node { hosts: Vec<String> },
-    /// Calls only.
+    /// Client authentication only.
     Client,
-    /// PostgreSQL's own server certificate: names hosts, and no identity of the cluster.
+    /// PostgreSQL's server certificate. It names hosts, and has no SPIFFE id.
     Postgres { hosts: Vec<String> },
 }
 
@@ -74,10 +74,10 @@ impl Usage {
 pub struct IssuedCertificate {
     /// Leaf, issuing CA and the trusted roots, in this order.
     pub chain_pem: String,
-    /// The leaf's serial as bytes; revocation speaks of it.
+    /// The leaf's serial number, by which it is revoked.
     pub serial: Vec<u8>,
     pub not_after: SystemTime,
-    /// SHA-256 of the leaf, as a connection's peer shows it.
+    /// The SHA-256 of the leaf's DER bytes, as in `Peer::cert_sha256`.
     pub sha256: [u8; 32],
 }
 
@@ -133,7 +133,7 @@ pub fn issuing(root: &Authority, cluster: &str, now: SystemTime) -> Result<Autho
     issuing_for(root, cluster, now, ISSUING_TTL)
 }
 
-/// The same with another lifetime. It never outlasts the root.
+/// Like `issuing`, with another lifetime. The CA never outlasts the root.
 pub fn issuing_for(
     root: &Authority,
     cluster: &str,
@@ -164,7 +164,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Opens an issuing CA from its PEM key; the caller unseals the key and forgets it afterwards.
+    /// Opens an issuing CA from its PEM key. The caller decrypts the key, and discards it afterwards.
     pub fn new(issuing_cert_pem: &str, issuing_key_pem: &str, root_pem: &str) -> Result<Issuer, Error> {
         let cert = credentials::certificates(issuing_cert_pem, "issuing CA")?;
         let not_after = Certificate::read(&cert[0])?.not_after;
@@ -172,8 +172,8 @@ impl Issuer {
         Ok(Issuer { signer, not_after, above_pem: join_pem(&[issuing_cert_pem, root_pem]) })
     }
 
-    /// Signs a leaf for an identity. Of the request only the public key is used, once its signature holds:
-    /// names, usages and lifetimes that it asks for are ignored.
+    /// Signs a leaf for an identity. The request's signature is verified, and only its public key is used. Any names,
+    /// usages and lifetimes in the request are ignored.
     pub fn issue(
         &self,
         csr_pem: &str,
@@ -210,7 +210,7 @@ pub fn default_ttl(kind: &Kind) -> Duration {
     }
 }
 
-/// Whether a request can be signed: before anything is written down for whoever brings it.
+/// Checks that a request could be signed. Call this before recording anything for the requester.
 pub fn check_request(csr_pem: &str) -> Result<(), Error> {
     proven_key(csr_pem).map(drop)
 }
@@ -299,7 +299,7 @@ fn base_params(
     Ok(params)
 }
 
-/// Random, positive and always of full length, so that its bytes read back as they were drawn.
+/// A random serial that is positive and of full length, so that DER encoding leaves its bytes unchanged.
 fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0u8; SERIAL_BYTES];
     rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;

@@ -10,17 +10,17 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::spiffe::{self, Kind, SpiffeId};
 
-/// SHA-256 over a certificate's SubjectPublicKeyInfo: what a join token pins of the root.
+/// The SHA-256 of a certificate's SubjectPublicKeyInfo. A join token pins the root by this hash.
 pub type SpkiPin = [u8; 32];
 
-/// The parts of a certificate that decisions rest on.
+/// The fields of a certificate that Reeve checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// URI names in the order they stand; an identity has exactly one.
+    /// The URI names, in order. An identity certificate has exactly one.
     pub uris: Vec<String>,
     pub client_auth: bool,
     pub server_auth: bool,
-    /// The serial's bytes as they stand in the certificate.
+    /// The serial number's raw bytes.
     pub serial: Vec<u8>,
     pub not_before: SystemTime,
     pub not_after: SystemTime,
@@ -28,7 +28,7 @@ pub struct Certificate {
     pub sha256: [u8; 32],
 }
 
-/// Why a certificate proves no identity here.
+/// Why a certificate was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("certificate cannot be read: {0}")]
@@ -48,7 +48,7 @@ pub enum Error {
 }
 
 impl Certificate {
-    /// Reads a certificate; bytes behind it, or an extension twice, refuse it.
+    /// Parses a certificate. Trailing bytes or a duplicate extension are an error.
     pub fn read(der: &[u8]) -> Result<Certificate, Error> {
         let malformed = |e: String| Error::Malformed(e);
         let (rest, cert) = X509Certificate::from_der(der).map_err(|e| malformed(e.to_string()))?;
@@ -73,7 +73,7 @@ impl Certificate {
         })
     }
 
-    /// The one identity, or why there is none.
+    /// The SPIFFE id. Fails unless the certificate has exactly one URI name.
     pub fn spiffe(&self) -> Result<SpiffeId, Error> {
         match self.uris.as_slice() {
             [uri] => Ok(SpiffeId::parse(uri)?),
@@ -81,7 +81,7 @@ impl Certificate {
         }
     }
 
-    /// The identity of a caller: issued for clients, of this cluster.
+    /// The identity of a client. The certificate must allow client authentication and belong to this cluster.
     pub fn caller(&self, cluster: &str) -> Result<SpiffeId, Error> {
         if !self.client_auth {
             return Err(Error::Usage("clients"));
@@ -89,7 +89,8 @@ impl Certificate {
         of_cluster(self.spiffe()?, cluster)
     }
 
-    /// The identity of a node that answers: issued for servers, kind node, of this cluster when it is known.
+    /// The identity of a server. It must be a node, allow server authentication, and belong to `cluster` if one is
+    /// given.
     pub fn answerer(&self, cluster: Option<&str>) -> Result<SpiffeId, Error> {
         if !self.server_auth {
             return Err(Error::Usage("servers"));
@@ -105,7 +106,7 @@ impl Certificate {
     }
 }
 
-/// The certificate in a chain whose key is pinned, provided that it really signed itself.
+/// Finds the certificate with the pinned key in a chain. It must have a valid self-signature.
 pub fn pinned_root<'a>(
     chain: &'a [CertificateDer<'a>],
     pin: &SpkiPin,
@@ -149,7 +150,7 @@ fn stamp(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
-/// A refusal in the words TLS understands; the peer sees an alert, our log the reason.
+/// Converts a refusal to a TLS error. The peer sees only an alert, and the reason is available for the local log.
 impl From<Error> for rustls::Error {
     fn from(error: Error) -> rustls::Error {
         let other = rustls::OtherError(std::sync::Arc::new(error));

@@ -31,19 +31,19 @@ use super::credentials::{self, Credentials};
 use super::provider;
 use super::verify::{NodeVerifier, Trust};
 
-/// Which node must answer.
+/// Which node the server must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedNode {
     AnyNode,
     Node(u64),
 }
 
-/// How a channel behaves.
+/// The timeouts and HTTP/2 window sizes of a channel.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// For TCP and TLS together. It doubles after each timeout in a row, up to four times this.
+    /// The timeout for TCP and TLS together. It doubles after each consecutive timeout, up to four times this value.
     pub connect_patience: Duration,
-    /// Between two pings on an otherwise silent connection.
+    /// The interval between pings on an idle connection.
     pub ping_every: Duration,
     /// How long a ping may stay unanswered before the connection counts as dead.
     pub ping_patience: Duration,
@@ -68,8 +68,8 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 2;
 
-/// Dials nodes with our certificate; they must chain to our root, be nodes of our cluster, and be the
-/// expected one. Host names are not compared: the identity says who it is, wherever it lives.
+/// A connector that presents this process's certificate. The server must chain to a trusted root, and be the expected
+/// node of this cluster. Host names are not checked, because the SPIFFE id identifies a node at any address.
 pub fn connector(credentials: &Credentials, expect: ExpectedNode) -> Result<Connector, rustls::Error> {
     let verifier = NodeVerifier::new(Trust::Root(credentials.clone()), expect);
     let builder = ClientConfig::builder_with_provider(provider())
@@ -79,13 +79,13 @@ pub fn connector(credentials: &Credentials, expect: ExpectedNode) -> Result<Conn
     Ok(Connector::new(builder.with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone())))))
 }
 
-/// Dials a cluster that we do not belong to yet: no certificate of our own, and the answerer's chain must
-/// hold a self-signed root with the pinned key that really signed it.
+/// A connector for joining a cluster, without a client certificate. The server's chain must lead to a self-signed root
+/// with the pinned key.
 pub fn pinned(pin: SpkiPin) -> Result<Connector, rustls::Error> {
     anonymous(Trust::Pin(pin))
 }
 
-/// Dials with no certificate of our own; the node must chain to one of these roots.
+/// A connector without a client certificate. The node must chain to one of these roots.
 pub fn trusting(roots_pem: &str) -> Result<Connector, credentials::Error> {
     Ok(anonymous(Trust::Roots(credentials::read_roots(roots_pem)?))?)
 }
@@ -99,13 +99,13 @@ fn anonymous(trust: Trust) -> Result<Connector, rustls::Error> {
     Ok(Connector::new(builder.with_no_client_auth()))
 }
 
-/// A channel to `host:port` that dials when it is first used, and again whenever it must.
+/// A channel to `host:port` that connects on first use, and reconnects as needed.
 pub fn channel(
     addr: &str,
     connector: Connector,
     tuning: &Tuning,
 ) -> Result<Channel, tonic::transport::Error> {
-    // The scheme is only tonic's: the connector does TLS for every address.
+    // tonic needs a scheme, but the connector uses TLS regardless of it.
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
         .http2_keep_alive_interval(tuning.ping_every)
         .keep_alive_timeout(tuning.ping_patience)
@@ -124,7 +124,7 @@ pub fn channel(
 pub struct Connector {
     tls: TlsConnector,
     timeout: Duration,
-    /// A dead node must not hold up a call for long, and a distant one must still be reached.
+    /// How often the timeout has doubled. It starts short for dead nodes, and grows so that distant ones are reached.
     doublings: Arc<AtomicU32>,
 }
 

@@ -1,7 +1,7 @@
 //! A process's certificate, key, roots and revocation list, replaceable while connections are open.
 //!
-//! Everything that needs them reads one pointer at the moment of need, so a renewal or a revocation
-//! holds from the next handshake on, without rebuilding servers or channels.
+//! Each use loads the current set through one atomic pointer. So a renewal or a revocation takes effect at the next
+//! handshake, without rebuilding servers or channels.
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::SystemTime};
 
@@ -23,7 +23,7 @@ use super::{
 #[derive(Clone)]
 pub struct Credentials(Arc<ArcSwap<Held>>);
 
-/// One consistent set. Chain and key always belong together.
+/// One consistent set of credentials, replaced as a unit so that chain and key always match.
 pub(crate) struct Held {
     pub(crate) key: Arc<CertifiedKey>,
     pub(crate) roots: Arc<RootCertStore>,
@@ -62,7 +62,7 @@ impl Credentials {
         Ok(Credentials(Arc::new(ArcSwap::from_pointee(held))))
     }
 
-    /// Reads the same from files.
+    /// Like `from_pem`, but reads the three texts from files.
     pub fn from_files(chain: &Path, key: &Path, roots: &Path) -> Result<Credentials, Error> {
         let [chain, key, roots] = read_all(chain, key, roots)?;
         Credentials::from_pem(&chain, &key, &roots)
@@ -78,7 +78,7 @@ impl Credentials {
         self.replace(Held::build(chain, key, &self.held().roots_pem)?)
     }
 
-    /// Takes what another handle holds; the identity must be the same.
+    /// Copies the chain, key and roots of another handle. The identity must be the same.
     pub fn replace_with(&self, other: &Credentials) -> Result<(), Error> {
         let held = other.held();
         self.replace(held.with_revoked(held.revoked.clone()))
@@ -109,17 +109,17 @@ impl Credentials {
         self.0.load().revoked.contains(serial)
     }
 
-    /// Who this process is.
+    /// This process's identity.
     pub fn spiffe(&self) -> SpiffeId {
         self.0.load().spiffe.clone()
     }
 
-    /// When the certificate ends; renew at half of what is left at issue.
+    /// When the certificate expires. Renew it at about half of its lifetime.
     pub fn not_after(&self) -> SystemTime {
         self.0.load().leaf.not_after
     }
 
-    /// When the certificate began to hold.
+    /// When the certificate became valid.
     pub fn not_before(&self) -> SystemTime {
         self.0.load().leaf.not_before
     }
@@ -144,7 +144,7 @@ impl Credentials {
         self.0.load().leaf.serial.clone()
     }
 
-    /// Signs with this process's own key; the chain that proves whose it is comes with it, the root left out.
+    /// Signs a message with this process's key. Returns the signature, and the certificate chain without the root.
     pub fn sign(&self, message: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
         let held = self.held();
         let signer = held.key.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
@@ -222,7 +222,7 @@ pub(crate) fn read_roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {
     Ok(Arc::new(store))
 }
 
-/// Reads every certificate of a PEM text; an empty text is an error, a broken one too.
+/// Parses every certificate in a PEM text. An empty or malformed text is an error.
 pub(crate) fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let wanted = "one or more certificates";
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -232,8 +232,8 @@ pub(crate) fn certificates(pem: &str, what: &'static str) -> Result<Vec<Certific
     }
 }
 
-/// A chain that our own roots refuse would be refused by every peer: better to hear it here.
-/// It is judged half-way through its life, so that an expired one may still be loaded and then renewed.
+/// Checks a chain against the trusted roots, to report early what every peer would refuse. It is checked at the
+/// midpoint of its lifetime, so that an expired certificate can still be loaded and then renewed.
 fn leads_to_roots(
     chain: &[CertificateDer<'_>],
     leaf: &Certificate,

@@ -3,17 +3,17 @@
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use zeroize::Zeroizing;
 
-/// A private key, which never leaves this machine, and the request that does.
+/// A private key, which never leaves this machine, and the signing request that is sent to the issuer.
 ///
-/// Keep both for a retry: the signature is random, so the same key makes another request text, and a
-/// join is idempotent on the text.
+/// Keep both for a retry. A join is idempotent only for the same request text, and signing again with the same key
+/// gives a different text.
 pub struct KeyRequest {
     pub key_pem: Zeroizing<String>,
     pub csr_pem: String,
 }
 
 impl KeyRequest {
-    /// Makes an ECDSA P-256 key and a request that names nobody: the issuer decides the name.
+    /// Generates an ECDSA P-256 key and a request without a subject. The issuer decides the name.
     pub fn generate() -> Result<KeyRequest, rcgen::Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();

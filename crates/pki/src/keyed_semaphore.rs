@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A bound on how much of a kind there may be at once, by the name of its setting.
+/// A limit on the number of permits, and the name of the setting that controls it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PermitLimit {
     pub setting: &'static str,
     pub most: usize,
 }
 
-/// All seats are taken; what stands against it.
+/// The limit that a request would have exceeded.
 pub type LimitReached = PermitLimit;
 
-/// The seats of one kind. Cheap to clone.
+/// Counts permits in total and for each key. Clones share the counts.
 pub struct KeyedSemaphore<K: Hash + Eq>(Arc<Shared<K>>);
 
 struct Shared<K> {
@@ -42,19 +42,19 @@ impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
         KeyedSemaphore(Arc::new(Shared { all, each, taken: Mutex::new(taken) }))
     }
 
-    /// Takes a seat for a holder; it is free again when it is dropped.
+    /// Takes one permit for a key. It is released on drop.
     pub fn take(&self, holder: K) -> Result<KeyedPermit<K>, LimitReached> {
         let mut seat = self.none(holder);
         seat.resize(1)?;
         Ok(seat)
     }
 
-    /// A seat that takes no room yet; it grows with what it is for.
+    /// A permit of size zero, which can be grown with `resize`.
     pub fn none(&self, holder: K) -> KeyedPermit<K> {
         KeyedPermit { seats: self.clone(), holder, size: 0 }
     }
 
-    /// How many are taken.
+    /// The total size of all permits.
     pub fn taken(&self) -> usize {
         self.0.taken.lock().all
     }
@@ -81,7 +81,7 @@ impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
     }
 }
 
-/// One seat, or as much room as it has grown to, until it is dropped.
+/// A permit that counts `size` units towards the limits, until it is dropped.
 pub struct KeyedPermit<K: Hash + Eq + Clone> {
     seats: KeyedSemaphore<K>,
     holder: K,
@@ -89,17 +89,17 @@ pub struct KeyedPermit<K: Hash + Eq + Clone> {
 }
 
 impl<K: Hash + Eq + Clone> KeyedPermit<K> {
-    /// Whose it is.
+    /// The key that it counts for.
     pub fn holder(&self) -> &K {
         &self.holder
     }
 
-    /// How much room it takes.
+    /// How many units it holds.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Takes as much room as this; when there is not so much, it stays as it was.
+    /// Changes the permit's size. If that would exceed a limit, the size stays as it was.
     pub fn resize(&mut self, size: usize) -> Result<(), LimitReached> {
         if size != self.size {
             self.seats.change(&self.holder, self.size, size)?;
@@ -111,7 +111,7 @@ impl<K: Hash + Eq + Clone> KeyedPermit<K> {
 
 impl<K: Hash + Eq + Clone> Drop for KeyedPermit<K> {
     fn drop(&mut self) {
-        // To give back is never refused.
+        // Shrinking never fails.
         let _ = self.resize(0);
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seats_are_counted_in_all_and_for_each_and_come_back() {
+    fn permits_are_limited_in_total_and_per_key_and_released_on_drop() {
         let bound = |setting, most| PermitLimit { setting, most };
         let seats = KeyedSemaphore::new(bound("all", 3), bound("each", 2));
         let first = seats.take("a").unwrap();
@@ -132,18 +132,18 @@ mod tests {
         drop(first);
         assert_eq!(seats.taken(), 2);
         assert!(seats.take("a").is_ok());
-        assert_eq!(seats.0.taken.lock().each.len(), 2, "who holds none is forgotten");
+        assert_eq!(seats.0.taken.lock().each.len(), 2, "a key without permits is removed");
     }
 
     #[test]
-    fn a_seat_grows_within_its_holders_share_and_gives_all_of_it_back() {
+    fn a_permit_can_be_resized_within_its_limits() {
         let bound = |setting, most| PermitLimit { setting, most };
         let seats = KeyedSemaphore::new(bound("all", 10), bound("each", 6));
         let (mut a, mut b) = (seats.none("a"), seats.none("b"));
-        assert_eq!(seats.0.taken.lock().each.len(), 0, "nothing is held by nobody");
+        assert_eq!(seats.0.taken.lock().each.len(), 0, "an empty permit adds no key");
         a.resize(5).unwrap();
         assert_eq!(a.resize(7).err().map(|full| full.setting), Some("each"));
-        assert_eq!((a.size(), seats.taken()), (5, 5), "it stays as it was");
+        assert_eq!((a.size(), seats.taken()), (5, 5), "a failed resize changes nothing");
         assert_eq!(b.resize(6).err().map(|full| full.setting), Some("all"));
         a.resize(2).unwrap();
         b.resize(6).unwrap();

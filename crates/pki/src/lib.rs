@@ -36,7 +36,7 @@ pub use token::JoinToken;
 
 use std::sync::Arc;
 
-/// The one cryptography provider; named here so that no process default is needed.
+/// The cryptography provider. It is passed explicitly, so that no process-wide default is needed.
 pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }

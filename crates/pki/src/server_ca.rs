@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 
 /// Amazon's bundle for all regions has about 170 KB, and a system's bundle about 220 KB.
 pub const PEM_BYTES_MAX: usize = 256 << 10;
-/// A file may also hold comments, or be UTF-16.
+/// Larger than `PEM_BYTES_MAX`, because a file may also hold comments, or be UTF-16.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -31,7 +31,7 @@ pub enum Error {
     TooLarge,
 }
 
-/// The certificates of a file as plain PEM, and nothing else of it.
+/// Reads a file's certificates as plain PEM, and drops everything else in it.
 pub fn read(path: &Path) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -46,7 +46,7 @@ pub fn parse(bytes: &[u8]) -> Result<String, Error> {
     if is_certificate(bytes) {
         return Ok(encode(bytes));
     }
-    // PEM is ASCII, so this also removes a BOM and reads UTF-16.
+    // PEM is ASCII. Dropping NULs and non-ASCII bytes removes a BOM, and also decodes UTF-16.
     let ascii = bytes.iter().filter(|byte| (1..128).contains(*byte));
     let text: String = ascii.map(|byte| char::from(*byte)).collect();
     let mut pem = String::new();

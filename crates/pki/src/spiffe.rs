@@ -6,14 +6,14 @@ use std::{fmt, str::FromStr};
 pub const NAME_BYTES_MAX: usize = 63;
 const SCHEME: &str = "spiffe://";
 
-/// One identity; a value that exists has passed the grammar.
+/// A validated SPIFFE id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpiffeId {
     cluster: String,
     kind: Kind,
 }
 
-/// What the identity is, and its name among its kind.
+/// The kind of identity, with its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     Node(u64),
@@ -26,7 +26,7 @@ pub enum Kind {
     Token(String),
 }
 
-/// Why a text is no identity of ours.
+/// Why a text is not a valid id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("identity does not begin with spiffe://")]
@@ -44,7 +44,7 @@ pub enum Error {
 }
 
 impl SpiffeId {
-    /// Builds an identity from its parts, holding them to the same grammar as `parse`.
+    /// Builds an id from its parts, with the same validation as `parse`.
     pub fn new(cluster: &str, kind: Kind) -> Result<SpiffeId, Error> {
         if !is_name(cluster) {
             return Err(Error::Cluster(cluster.to_owned()));
@@ -65,7 +65,7 @@ impl SpiffeId {
         Ok(SpiffeId { cluster: cluster.to_owned(), kind })
     }
 
-    /// Reads `spiffe://<cluster>/<kind>/<name>`; nothing may stand before, between or after.
+    /// Parses exactly `spiffe://<cluster>/<kind>/<name>`.
     pub fn parse(text: &str) -> Result<SpiffeId, Error> {
         let rest = text.strip_prefix(SCHEME).ok_or(Error::Scheme)?;
         let mut parts = rest.split('/');
@@ -97,7 +97,7 @@ impl SpiffeId {
 }
 
 impl Kind {
-    /// The kind's word inside an identity.
+    /// The kind as it is written in an id.
     pub fn as_str(&self) -> &'static str {
         match self {
             Kind::Node(_) => "node",
@@ -109,7 +109,7 @@ impl Kind {
         }
     }
 
-    /// The name among its kind; a node's number in decimal.
+    /// The last part of the id: the name, or a node's number in decimal.
     pub fn name(&self) -> String {
         match self {
             Kind::Node(id) => id.to_string(),
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_reads_back() {
+    fn valid_ids_round_trip() {
         for text in [
             "spiffe://hospital/node/1",
             "spiffe://hospital/node/18446744073709551615",
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_identity() {
+    fn malformed_ids_are_refused() {
         let long = format!("spiffe://hospital/svc/{}", "a".repeat(64));
         for text in [
             "",

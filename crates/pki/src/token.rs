@@ -17,7 +17,7 @@ const SECRET_CHARS: usize = 43;
 const PIN_CHARS: usize = 64;
 const TOKEN_CHARS: usize = PREFIX.len() + ID_CHARS + 1 + SECRET_CHARS + 1 + PIN_CHARS;
 
-/// One token. `Display` prints it whole, for the person who hands it over; `Debug` hides the secret.
+/// A join token. `Display` prints all of it, including the secret; `Debug` hides the secret.
 #[derive(Clone)]
 pub struct JoinToken {
     id: String,
@@ -57,7 +57,7 @@ impl JoinToken {
         if text.len() != TOKEN_CHARS || !text.is_ascii() {
             return Err(Error::Shape);
         }
-        // By position, because the secret's alphabet contains the separator.
+        // Split by position, because the secret may contain the separator.
         let rest = text.strip_prefix(PREFIX).ok_or(Error::Shape)?;
         let (id, rest) = rest.split_at(ID_CHARS);
         let (secret, rest) = rest.strip_prefix('_').ok_or(Error::Shape)?.split_at(SECRET_CHARS);
@@ -79,7 +79,7 @@ impl JoinToken {
         &self.id
     }
 
-    /// The root's fingerprint that the joiner holds the cluster to.
+    /// The fingerprint of the root that the joining process trusts.
     pub fn pin(&self) -> SpkiPin {
         self.pin
     }
@@ -95,23 +95,23 @@ impl JoinToken {
         [self.pin].into_iter().chain(self.second_pin)
     }
 
-    /// The secret as it travels in a join call.
+    /// The secret as it is sent in a join call.
     pub fn secret_text(&self) -> Zeroizing<String> {
         Zeroizing::new(URL_SAFE_NO_PAD.encode(self.secret.as_ref()))
     }
 
-    /// SHA-256 of the 32 secret bytes: all that the registry keeps.
+    /// The SHA-256 of the 32 secret bytes. The registry stores only this hash of the secret.
     pub fn secret_hash(&self) -> [u8; 32] {
         Sha256::digest(self.secret.as_ref()).into()
     }
 
-    /// Whether a kept hash is this token's, compared in constant time.
+    /// Whether a stored hash is this token's, compared in constant time.
     pub fn matches(&self, secret_hash: &[u8]) -> bool {
         constant_time::verify_slices_are_equal(&self.secret_hash(), secret_hash).is_ok()
     }
 }
 
-/// What the registry compares: the hash of a secret as it came in a join call.
+/// Hashes the secret from a join call, for the registry to compare with the stored hash.
 pub fn secret_hash_of(secret_text: &str) -> Result<[u8; 32], Error> {
     let secret = parse_secret(secret_text).ok_or(Error::Part("secret"))?;
     Ok(Sha256::digest(secret.as_ref()).into())

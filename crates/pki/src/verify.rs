@@ -21,7 +21,8 @@ use super::listener::ClientAuth;
 use super::provider;
 use super::spiffe::{Kind, SpiffeId};
 
-/// Judges callers' certificates: chain to the root, issued for clients, one identity, ours, not revoked.
+/// Verifies a client's certificate: it must chain to a trusted root, allow client authentication, have exactly one
+/// identity of this cluster, and not be revoked.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     pub(crate) credentials: Credentials,
@@ -33,7 +34,7 @@ impl ClientCertVerifier for ClientVerifier {
         self.auth != ClientAuth::Optional
     }
 
-    // Hints would tell strangers our names, and every caller has only one certificate to show.
+    // Hints would reveal the CAs' names to unauthenticated clients, and each client has only one certificate anyway.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -82,7 +83,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// What a caller holds the answerer's chain to.
+/// What a client verifies the server's chain against.
 #[derive(Debug)]
 pub(crate) enum Trust {
     Root(Credentials),
@@ -90,7 +91,7 @@ pub(crate) enum Trust {
     Roots(std::sync::Arc<RootCertStore>),
 }
 
-/// Judges the certificates of those who answer.
+/// Verifies a node's server certificate.
 #[derive(Debug)]
 pub(crate) struct NodeVerifier {
     trust: Trust,

@@ -11,7 +11,7 @@ use std::{
 
 use futures::task::AtomicWaker;
 
-/// The end of one connection, in the hands of whoever answers its calls. Cheap to clone.
+/// A handle with which request handlers can close their connection. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionHandle(Arc<ConnectionState>);
 
@@ -20,16 +20,16 @@ struct ConnectionState {
     is_cut: AtomicBool,
     connection: AtomicWaker,
     is_watched: AtomicBool,
-    /// What is in flight, by the turn that it began in. A look begins the next turn, and there are two of them.
+    /// The sends in flight, counted by the phase in which they began. Each stall check switches to the other phase.
     in_flight: [AtomicUsize; 2],
     phase: AtomicUsize,
 }
 
-/// What somebody has who looks after a connection. It does not keep what is left of one that is closed.
+/// The stall monitor's weak reference, which does not keep a closed connection's state alive.
 #[derive(Debug)]
 pub struct StallMonitor(Weak<ConnectionState>);
 
-/// Something that is being sent by a connection, until it is dropped.
+/// Counts as one send in flight on a connection, until it is dropped.
 #[derive(Debug)]
 pub struct InFlight {
     line: ConnectionHandle,
@@ -37,28 +37,28 @@ pub struct InFlight {
 }
 
 impl ConnectionHandle {
-    /// Closes the connection, and all that is open on it with it. False when that was done already.
+    /// Closes the connection and all its streams. Returns false if it was already closed this way.
     pub fn cut(&self) -> bool {
         let is_first = !self.0.is_cut.swap(true, Ordering::AcqRel);
         self.0.connection.wake();
         is_first
     }
 
-    /// Counts something that is sent by this connection.
+    /// Counts a send as in flight until the result is dropped.
     pub fn in_flight(self) -> InFlight {
         let phase = self.0.phase.load(Ordering::Relaxed);
         self.0.in_flight[phase].fetch_add(1, Ordering::Relaxed);
         InFlight { line: self, phase }
     }
 
-    /// For the first who asks, and for nobody after: one is enough to look after a connection.
+    /// Returns a monitor to the first caller only, since a connection needs just one.
     pub fn watch(&self) -> Option<StallMonitor> {
         let is_watched = &self.0.is_watched;
         let is_first = !is_watched.load(Ordering::Relaxed) && !is_watched.swap(true, Ordering::Relaxed);
         is_first.then(|| StallMonitor(Arc::downgrade(&self.0)))
     }
 
-    /// Whether something is in flight since before the last look. For the one who has the watch.
+    /// Whether a send has been in flight since before the previous check. Only the monitor's owner may call this.
     pub fn check_stalled(&self) -> bool {
         let before = 1 - self.0.phase.load(Ordering::Relaxed);
         let is_stuck = self.0.in_flight[before].load(Ordering::Relaxed) > 0;
@@ -66,7 +66,7 @@ impl ConnectionHandle {
         is_stuck
     }
 
-    /// For the connection itself, whenever it reads or writes: an error once it was cut.
+    /// Fails once `cut` has been called. The connection calls this on every read and write.
     pub(crate) fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         self.0.connection.register(cx.waker());
         match self.0.is_cut.load(Ordering::Acquire) {
@@ -94,26 +94,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_flight_for_a_whole_turn_is_stuck_however_much_comes_and_goes_beside_it() {
+    fn a_send_that_spans_a_whole_check_interval_is_stalled_despite_other_traffic() {
         let line = ConnectionHandle::default();
         let send = || line.clone().in_flight();
         assert!(!line.check_stalled() && !line.check_stalled(), "nothing is sent");
         let slow = send();
-        assert!(!line.check_stalled(), "it may have begun a moment ago");
+        assert!(!line.check_stalled(), "the send may have just begun");
         drop(send());
         assert!(line.check_stalled());
         drop(slow);
 
         let mut last = send();
         for _ in 0..5 {
-            assert!(!line.check_stalled(), "each is gone before the next look but one");
+            assert!(!line.check_stalled(), "each send ends within one interval");
             last = send();
         }
         drop(last);
     }
 
     #[test]
-    fn one_looks_after_a_connection_until_it_is_gone() {
+    fn a_connection_has_one_monitor_which_does_not_keep_it_alive() {
         let connection = ConnectionHandle::default();
         let watch = connection.watch().unwrap();
         assert!(connection.watch().is_none());

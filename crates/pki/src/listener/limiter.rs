@@ -28,30 +28,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached, PermitLimit};
 use crate::spiffe::{Kind, SpiffeId};
 
-/// Connections at once that are only told that the door is full; in all, and from one network.
+/// How many over-limit connections are admitted just to be told of the limit, in total and from one network.
 const REJECTING_MAX: usize = 256;
 const REJECTING_PER_ADDRESS: usize = 64;
-/// Connections of agents and nodes beside all others, in all and of one principal. The door's owner leaves descriptors for
-/// them.
+/// The extra slots for agents and nodes, in total and for one principal. The listener's owner must leave file
+/// descriptors for them.
 pub const RESERVED_MAX: usize = 512;
 const RESERVED_EACH: usize = 16;
-/// Addresses share these waiting lines by chance.
+/// The number of per-address handshake semaphores. Addresses are hashed onto them, so some share one.
 const LINES: usize = 1_024;
 
-/// The bounds of one door.
+/// The limits of one listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     pub connections: usize,
     pub connections_per_address: usize,
     pub connections_per_principal: usize,
-    /// Of callers without a certificate, all together.
+    /// The total limit for clients without a certificate.
     pub connections_nameless: usize,
     pub connections_nameless_per_address: usize,
-    /// That have not said what a handshake begins with.
+    /// The limit for connections that have not sent a ClientHello yet.
     pub connections_silent: usize,
     pub handshakes: usize,
     pub handshakes_per_address: usize,
-    /// A handshake that takes longer is dropped, waiting for its turn included.
+    /// A handshake that takes longer is dropped. The time includes waiting for permits.
     pub handshake_timeout: Duration,
 }
 
@@ -71,7 +71,7 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// An address as callers are counted: of IPv6, whoever has one address has all of its /64.
+/// The key by which a client's address is counted. For IPv6 it is the /64, since a client usually controls all of it.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(own) => IpAddr::V6(Ipv6Addr::from_bits(own.to_bits() & !u128::from(u64::MAX))),
@@ -79,7 +79,7 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Counts one door's connections.
+/// Counts one listener's connections.
 #[derive(Clone)]
 pub(crate) struct ConnectionLimiter(Arc<Shared>);
 
@@ -96,14 +96,14 @@ struct Shared {
     handshake_timeout: Duration,
 }
 
-/// What a connection holds until it is closed.
+/// The permits that a connection holds until it is closed.
 pub(crate) struct ConnectionPermits {
     _seats: HeldPermit,
-    /// What was full when it came; its calls are told.
+    /// The limit that this connection exceeded. Its calls are rejected with that reason.
     pub(crate) excess: Option<LimitReached>,
 }
 
-/// Seats are given back when this is dropped.
+/// The permits are released on drop.
 #[allow(dead_code, reason = "held, not read")]
 enum HeldPermit {
     Shaking(KeyedPermit<IpAddr>),
@@ -141,7 +141,7 @@ impl ConnectionLimiter {
         }))
     }
 
-    /// A place for a connection from here; none when it cannot even be told that there is no place.
+    /// Takes the permit for a new connection. `None` if even the slots for rejected connections are taken.
     pub(crate) fn admit(&self, address: IpAddr) -> Option<ConnectionPermits> {
         match self.0.by_address.take(network(address)) {
             Ok(seat) => Some(ConnectionPermits { _seats: HeldPermit::Shaking(seat), excess: None }),
@@ -149,7 +149,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Counts it for its principal, too, now that it is known; none when it cannot even be told that it is too many.
+    /// Counts a connection for its principal after the handshake. `None` if it is over a limit, and even the slots for
+    /// rejected connections are taken.
     pub(crate) fn recognise(
         &self,
         held: ConnectionPermits,
@@ -176,7 +177,7 @@ impl ConnectionLimiter {
         })
     }
 
-    /// A place that is kept for those without whom tenants are alone.
+    /// A reserved slot, if the principal is an agent or a node. Tenants depend on these being able to connect.
     fn reserved(&self, principal: Option<&SpiffeId>) -> Option<ConnectionPermits> {
         let hand = principal.filter(|id| matches!(id.kind(), Kind::Agent(_) | Kind::Node(_)))?;
         Some(ConnectionPermits {
@@ -185,8 +186,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Hears what a handshake begins with, and goes on with it whenever there is something to do and its turn has come:
-    /// first among those of its address, then among all. Who is silent takes no turn.
+    /// Waits for the ClientHello, then runs the handshake. Each poll of the handshake holds the address's permit and
+    /// then a global one. No permit is held while waiting for the client.
     pub(crate) async fn shake<H, T, F: Future<Output = io::Result<T>>>(
         &self,
         address: IpAddr,
@@ -212,7 +213,7 @@ impl ConnectionLimiter {
     }
 }
 
-/// Connections that have said nothing yet. One who means it speaks at once, so the oldest makes room for the newest.
+/// Connections that have not sent a ClientHello. A real client sends it at once, so the oldest is dropped first.
 struct PreHandshakeQueue {
     most: usize,
     waiting: Mutex<QueueState>,
@@ -221,7 +222,7 @@ struct PreHandshakeQueue {
 #[derive(Default)]
 struct QueueState {
     last: u64,
-    /// Whoever is taken out is told to leave.
+    /// Removing a sender makes its connection's wait fail.
     all: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
@@ -230,7 +231,7 @@ impl PreHandshakeQueue {
         PreHandshakeQueue { most, waiting: Mutex::default() }
     }
 
-    /// Waits for the first word, unless so many others come meanwhile that it has to leave.
+    /// Waits for the first read. Fails if newer connections push this one out of the queue meanwhile.
     async fn until<T>(&self, first_read: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let (_slot, leaves) = self.enter();
         tokio::select! {
@@ -265,7 +266,7 @@ impl Drop for QueueSlot<'_> {
     }
 }
 
-/// Rests until what this task has just looked at calls it.
+/// Suspends once, until the waker that the previous poll registered is called.
 async fn woken() {
     let mut has_yielded = false;
     let rest = poll_fn(|_| match std::mem::replace(&mut has_yielded, true) {
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_caller_is_its_whole_network() {
+    fn ipv6_clients_are_counted_by_their_64_bit_prefix() {
         let of = |text: &str| network(text.parse().unwrap()).to_string();
         assert_eq!(of("2001:db8:0:1:2:3:4:5"), "2001:db8:0:1::");
         assert_eq!(of("2001:db8:0:1:ffff::1"), "2001:db8:0:1::");
@@ -300,11 +301,11 @@ mod tests {
     }
 
     fn setting(held: Option<ConnectionPermits>) -> Option<&'static str> {
-        held.expect("it is told").excess.map(|full| full.setting)
+        held.expect("the connection gets at least a rejection slot").excess.map(|full| full.setting)
     }
 
     #[test]
-    fn one_network_has_its_share_and_another_finds_room() {
+    fn one_network_at_its_limit_does_not_block_another() {
         let limiter = limiter(|b| (b.connections, b.connections_per_address) = (10, 1));
         let [one, neighbour, other] =
             ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| text.parse().unwrap());
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_and_nodes_are_let_in_although_the_door_is_full() {
+    fn agents_and_nodes_are_admitted_when_the_listener_is_full() {
         let limiter = limiter(|b| (b.connections, b.connections_per_principal) = (1, 1));
         let addresses: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
         let [flooder, other] = addresses;
@@ -331,13 +332,13 @@ mod tests {
         assert_eq!(
             setting(come(other, "spiffe://clinic/agent/vn-1")),
             Some("limits.connections"),
-            "one agent has its share of them"
+            "one agent's reserved slots are limited"
         );
         assert_eq!(setting(come(other, "spiffe://clinic/node/2")), None);
     }
 
     #[test]
-    fn a_network_that_floods_a_full_door_does_not_keep_others_from_being_heard() {
+    fn one_network_cannot_take_all_rejection_slots() {
         let limiter = limiter(|b| b.connections = 0);
         let [flooder, other]: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
         let rejecting: Vec<_> = (0..REJECTING_MAX).map_while(|_| limiter.admit(flooder)).collect();
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_does_not_take_all_places_of_those_without_a_name() {
+    fn one_address_cannot_take_all_unauthenticated_slots() {
         let limiter = limiter(|b| (b.connections_nameless, b.connections_nameless_per_address) = (2, 1));
         let addresses: [IpAddr; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(|text| text.parse().unwrap());
         let come = |address| limiter.recognise(limiter.admit(address)?, address, None);
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_leaves_a_handshake_half_done_keeps_nobody_of_its_address_waiting() {
+    async fn stalled_handshakes_do_not_delay_others_from_the_same_address() {
         let limiter = limiter(|b| (b.handshakes, b.handshakes_per_address) = (1, 1));
         let address: IpAddr = "10.0.0.1".parse().unwrap();
         let hello = || std::future::ready(Ok(()));
@@ -368,7 +369,7 @@ mod tests {
         for one in &mut half_done {
             assert!(futures::poll!(one.as_mut()).is_pending());
         }
-        // One that waits for an answer in the middle goes on when it comes.
+        // A handshake that waits for the client's next message continues when that arrives.
         let (answer, answered) = oneshot::channel();
         let mut honest = Box::pin(
             limiter.shake(address, hello(), |()| async move { answered.await.map_err(io::Error::other) }),
@@ -376,21 +377,21 @@ mod tests {
         assert!(futures::poll!(honest.as_mut()).is_pending());
         answer.send(7).unwrap();
         let shaken = tokio::time::timeout(Duration::from_secs(1), honest).await;
-        assert_eq!(shaken.expect("it waits for the others").unwrap(), 7);
+        assert_eq!(shaken.expect("the handshake was blocked by the stalled ones").unwrap(), 7);
     }
 
     #[tokio::test]
-    async fn who_is_silent_makes_room_for_the_next_and_who_spoke_stays() {
+    async fn the_oldest_idle_connection_is_dropped_for_a_new_one() {
         let silent = PreHandshakeQueue::new(2);
         let mut waiting: Vec<_> =
             (0..3).map(|_| Box::pin(silent.until(std::future::pending::<io::Result<()>>()))).collect();
         for slot in &mut waiting {
             assert!(futures::poll!(slot.as_mut()).is_pending());
         }
-        assert!(futures::poll!(waiting[0].as_mut()).is_ready(), "the oldest leaves");
+        assert!(futures::poll!(waiting[0].as_mut()).is_ready(), "the oldest is dropped");
         assert!(futures::poll!(waiting[1].as_mut()).is_pending());
-        assert_eq!(silent.until(async { Ok(7) }).await.unwrap(), 7, "who speaks at once is heard");
-        assert!(futures::poll!(waiting[1].as_mut()).is_ready(), "and was one of two meanwhile");
+        assert_eq!(silent.until(async { Ok(7) }).await.unwrap(), 7, "a client that sends at once is served");
+        assert!(futures::poll!(waiting[1].as_mut()).is_ready(), "that client pushed out the next oldest");
         assert!(futures::poll!(waiting[2].as_mut()).is_pending());
         drop(waiting);
         assert!(silent.waiting.lock().all.is_empty());

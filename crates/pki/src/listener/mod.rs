@@ -1,7 +1,7 @@
 //! The TLS listener: accepts connections, runs the handshake and identifies the peer.
 //!
 //! ```text
-//! listener ─ accept ─► place (counted) ─► hello ─► handshake (in turn, 3 s in all) ─► TlsConn {Peer} ─► tonic
+//! listener ─ accept ─► permit ─► hello ─► handshake (queued, 3 s in total) ─► TlsConn {Peer} ─► tonic
 //! ```
 
 pub(crate) mod connection;
@@ -43,23 +43,23 @@ use super::verify::ClientVerifier;
 use super::{ca, provider};
 use crate::keyed_semaphore::LimitReached;
 
-/// A connection that came when the door was full is closed after this; until then its calls are told so.
+/// An over-limit connection is closed after this long. Until then, its calls are rejected with the reason.
 const REJECTING_FOR: Duration = Duration::from_secs(2);
 const READY_CONNECTIONS_MAX: usize = 64;
-/// Between two tries when the process has no descriptor left for a new connection.
+/// The pause after a failed accept, such as when the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether a caller without a certificate is let through the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     Required,
-    /// For the peer door: a certificate is needed, and it must be a node's.
+    /// For the peer listener: the client must present a node's certificate.
     NodesOnly,
-    /// For the door that joiners knock at; the handlers see `spiffe: None`.
+    /// For the listener that joining clients use. Without a certificate, handlers see `spiffe: None`.
     Optional,
 }
 
-/// Who is at the other end; found in a request's extensions.
+/// The client of a connection. Handlers find it in a request's extensions.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub spiffe: Option<SpiffeId>,
@@ -67,7 +67,7 @@ pub struct Peer {
     /// When its certificate was signed.
     pub issued: Option<SystemTime>,
     pub addr: SocketAddr,
-    /// What was full when this connection came: it is only told so.
+    /// The limit that this connection exceeded. If set, its calls must be rejected.
     pub excess: Option<LimitReached>,
     pub line: ConnectionHandle,
 }
@@ -90,9 +90,9 @@ pub fn server_config(
     Ok(Arc::new(config))
 }
 
-/// Accepted and identified connections, for tonic's `serve_with_incoming`. Dropping the stream closes
-/// the listener. `credentials` are the ones of the config: a connection whose certificate is revoked
-/// while it is open fails at its next read or write.
+/// A stream of accepted and identified connections, for tonic's `serve_with_incoming`. Dropping the stream closes the
+/// listener. Pass the same `credentials` as for `config`: a connection whose certificate is revoked while it is open
+/// then fails at its next read or write.
 pub fn incoming(
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -127,7 +127,7 @@ async fn accept_loop(
                 let (limiter, ready) = (limiter.clone(), ready.clone());
                 tokio::spawn(async move {
                     match handshake(tcp, addr, held, tls, credentials, &limiter).await {
-                        // A failed send means that the server is gone, and so is its caller.
+                        // Sending fails only if the server has stopped, and the connection is then dropped.
                         Ok(connection) => drop(ready.send(Ok(connection)).await),
                         Err(error) => debug!(%addr, %error, "handshake refused"),
                     }
@@ -177,7 +177,7 @@ pub struct TlsConn {
     peer: Peer,
     serial: Option<Vec<u8>>,
     credentials: Credentials,
-    /// The end of a connection that is only told that the door is full.
+    /// The deadline at which an over-limit connection is closed.
     until: Option<Pin<Box<Sleep>>>,
     _held: ConnectionPermits,
 }
@@ -233,15 +233,15 @@ impl AsyncWrite for TlsConn {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
-    /// Lists of buffers are not taken, and TLS would copy them into a record anyway: h2 flushes each answer of over 256 bytes
-    /// by itself where they are, and gathers those up to 1 KiB where they are not, so that one record and one system call
-    /// carry many.
+    /// Vectored writes are off on purpose. With them, h2 flushes each response over 256 bytes separately. Without them,
+    /// it buffers responses of up to 1 KiB, so that one TLS record and one system call carry many. TLS would copy the
+    /// buffers into a record anyway.
     fn is_write_vectored(&self) -> bool {
         false
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Whoever takes nothing off the wire is waited for here.
+        // A client that has stopped reading blocks the connection here, so `cut` must be noticed here too.
         self.peer.line.check(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }

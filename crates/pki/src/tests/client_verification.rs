@@ -10,7 +10,7 @@ async fn knock(auth: ClientAuth, bring: impl Fn(&Cluster) -> Option<Leaf>) -> Re
 }
 
 #[tokio::test]
-async fn callers_are_known_by_their_one_identity() {
+async fn a_client_is_identified_by_its_spiffe_id() {
     for who in ["node/2", "agent/vn-1", "svc/ehr", "person/linh"] {
         let outcome = knock(ClientAuth::Required, |c| Some(c.client(who))).await;
         assert_eq!(outcome, Ok(format!("spiffe://hospital/{who}")));
@@ -18,13 +18,13 @@ async fn callers_are_known_by_their_one_identity() {
 }
 
 #[tokio::test]
-async fn no_certificate_passes_only_where_joiners_knock() {
+async fn a_client_without_a_certificate_is_accepted_only_if_auth_is_optional() {
     assert!(knock(ClientAuth::Required, |_| None).await.is_err());
     assert_eq!(knock(ClientAuth::Optional, |_| None).await, Ok("nobody".to_owned()));
 }
 
 #[tokio::test]
-async fn the_peer_door_opens_for_nodes_alone() {
+async fn the_peer_listener_accepts_only_nodes() {
     for who in ["agent/vn-1", "svc/ehr", "person/linh"] {
         let outcome = knock(ClientAuth::NodesOnly, |c| Some(c.client(who))).await;
         assert!(outcome.is_err(), "{who} passed");
@@ -35,7 +35,7 @@ async fn the_peer_door_opens_for_nodes_alone() {
 }
 
 #[tokio::test]
-async fn plain_text_is_hung_up_on() {
+async fn a_plaintext_connection_is_closed() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Optional).await;
     let mut plain = TcpStream::connect(addr).await.unwrap();
@@ -55,7 +55,7 @@ async fn a_bad_certificate_is_refused_even_where_none_is_needed() {
 }
 
 #[tokio::test]
-async fn time_is_kept() {
+async fn expired_and_not_yet_valid_certificates_are_refused() {
     let day = 24 * HOUR;
     let expired = |c: &Cluster| Some(c.leaf_at("svc/ehr", &Usage::Client, HOUR, now() - day));
     let error = knock(ClientAuth::Required, expired).await.unwrap_err();
@@ -82,7 +82,11 @@ async fn forged_shapes_are_refused() {
         assert!(outcome.is_err(), "{what} passed as {outcome:?}");
     }
     let honest = knock(ClientAuth::Required, |c| Some(c.forged(&[ours], &[Eku::ClientAuth]))).await;
-    assert_eq!(honest, Ok(ours.to_owned()), "the forge itself must work, or the cases prove nothing");
+    assert_eq!(
+        honest,
+        Ok(ours.to_owned()),
+        "a well-formed forged leaf must pass, or the cases prove nothing"
+    );
 }
 
 #[tokio::test]
@@ -102,7 +106,7 @@ async fn a_leaf_cannot_sign_another() {
 }
 
 #[tokio::test]
-async fn postgres_certificates_are_no_identity() {
+async fn postgres_certificates_do_not_authenticate_a_client() {
     let usage = Usage::Postgres { hosts: vec!["db.example.org".into()] };
     let outcome = knock(ClientAuth::Required, |c| Some(c.leaf_at("agent/vn-1", &usage, HOUR, now()))).await;
     assert!(outcome.is_err(), "{outcome:?}");
@@ -124,7 +128,7 @@ async fn a_revoked_caller_is_refused_and_its_open_connection_ends() {
     credentials.set_revoked([serial(&bad)].into());
     open.write_all(b"b").await.ok();
     assert!(open.read_u8().await.is_err(), "an open connection outlived its revocation");
-    // Refused in the handshake already, and not only at the first byte.
+    // A new connection is refused during the handshake, not just at its first read.
     let error = call(addr, cluster.bare_client(Some(&bad))).await.unwrap_err().to_string();
     assert!(error.contains("Revoked"), "{error}");
     let other = call(addr, cluster.bare_client(Some(&good))).await.unwrap();
@@ -157,11 +161,11 @@ async fn no_session_is_ever_resumed() {
 }
 
 #[tokio::test]
-async fn silence_does_not_keep_a_seat() {
+async fn a_connection_without_a_handshake_times_out() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Required).await;
     let mut silent = TcpStream::connect(addr).await.unwrap();
-    // It is the server that ends it: this side would read for ever.
+    // The server must close the connection, or this read would never return.
     assert!(silent.read_u8().await.is_err());
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_request_brings_its_key_and_nothing_else() {
+fn only_the_public_key_of_a_request_is_used() {
     let cluster = Cluster::new("hospital");
     let key = KeyPair::generate().unwrap();
     let mut wish = CertificateParams::new(vec!["evil.example.org".to_owned()]).unwrap();
@@ -25,7 +25,7 @@ fn a_request_brings_its_key_and_nothing_else() {
 }
 
 #[test]
-fn a_bent_request_never_certifies_another_key() {
+fn a_corrupted_request_never_certifies_another_key() {
     use rustls::pki_types::CertificateSigningRequestDer;
     let cluster = Cluster::new("hospital");
     let ehr = id("spiffe://hospital/svc/ehr");
@@ -36,7 +36,7 @@ fn a_bent_request_never_certifies_another_key() {
     let csr = KeyRequest::generate().unwrap().csr_pem;
     let honest = spki(issue(&csr).unwrap());
     let der = CertificateSigningRequestDer::from_pem_slice(csr.as_bytes()).unwrap().to_vec();
-    // Algorithm and signature stand behind what is signed; a bent tag there may be forgiven.
+    // The algorithm and the signature follow the signed part. The parser may tolerate a flipped tag there.
     let signed = der.len() - 90;
     for at in 0..der.len() {
         let mut bent = der.clone();
@@ -44,8 +44,8 @@ fn a_bent_request_never_certifies_another_key() {
         let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &bent);
         let pem = format!("-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n");
         let Ok(issued) = issue(&pem) else { continue };
-        assert!(at >= signed, "byte {at} bent, and signed all the same");
-        assert_eq!(spki(issued), honest, "byte {at} bent, and another key was certified");
+        assert!(at >= signed, "byte {at} was flipped, and the request was still signed");
+        assert_eq!(spki(issued), honest, "byte {at} was flipped, and another key was certified");
     }
 }
 
@@ -60,7 +60,7 @@ fn other_kinds_of_key_are_refused() {
 }
 
 #[test]
-fn serials_are_twenty_random_bytes_and_lives_begin_a_little_early() {
+fn serials_are_twenty_random_bytes_and_certificates_are_backdated() {
     let cluster = Cluster::new("hospital");
     let csr = KeyRequest::generate().unwrap().csr_pem;
     let ehr = id("spiffe://hospital/svc/ehr");
@@ -107,7 +107,7 @@ fn hosts_are_names_or_addresses() {
 }
 
 #[test]
-fn a_servers_certificate_tells_its_hosts() {
+fn hosts_are_read_from_a_server_certificate() {
     let cluster = Cluster::new("hospital");
     let hosts = ["127.0.0.1", "::8", "db.example"].map(str::to_owned).to_vec();
     let usage = Usage::Postgres { hosts: hosts.clone() };

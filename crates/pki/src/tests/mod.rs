@@ -25,7 +25,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A whole authority with its keys at hand.
+/// A root and an issuing CA, with their private keys.
 struct Cluster {
     name: &'static str,
     root: Authority,
@@ -115,7 +115,7 @@ fn serial(leaf: &Leaf) -> Vec<u8> {
     Certificate::read(&chain(leaf)[0]).unwrap().serial
 }
 
-/// Serves lines that say who called, and then repeats what it hears.
+/// Starts a server that sends each client a line with its identity, and then echoes its bytes.
 async fn serve(credentials: &Credentials, auth: ClientAuth) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -138,7 +138,7 @@ async fn serve(credentials: &Credentials, auth: ClientAuth) -> SocketAddr {
     addr
 }
 
-/// Calls and returns what the server made of us; an error when it hung up instead.
+/// Connects, and returns the identity that the server saw. Fails if the server closes the connection instead.
 async fn call(addr: SocketAddr, config: ClientConfig) -> std::io::Result<String> {
     let tcp = TcpStream::connect(addr).await?;
     let name = "127.0.0.1".try_into().unwrap();

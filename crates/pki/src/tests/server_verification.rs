@@ -24,7 +24,7 @@ async fn dial(caller: &Connector, addr: SocketAddr) -> Result<(), String> {
 }
 
 #[tokio::test]
-async fn only_the_expected_node_is_believed() {
+async fn only_the_expected_node_is_accepted() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Required).await;
     let own = cluster.credentials(&cluster.client("svc/ehr"));
@@ -54,16 +54,16 @@ async fn impostors_are_refused() {
     ];
     for (what, leaf) in cases {
         let addr = impostor(&cluster, &leaf).await;
-        assert!(dial(&caller, addr).await.is_err(), "{what} was believed");
+        assert!(dial(&caller, addr).await.is_err(), "{what} was accepted");
     }
     let honest = cluster.forged(&[node], &both);
     assert_eq!(dial(&caller, impostor(&cluster, &honest).await).await, Ok(()));
     own.set_revoked([serial(&honest)].into());
-    assert!(dial(&caller, impostor(&cluster, &honest).await).await.is_err(), "a revoked node was believed");
+    assert!(dial(&caller, impostor(&cluster, &honest).await).await.is_err(), "a revoked node was accepted");
 }
 
 #[tokio::test]
-async fn a_pin_believes_the_pinned_root_alone() {
+async fn a_pin_trusts_only_the_pinned_root() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Optional).await;
     let pin = token::pin_of(&cluster.root.cert_pem).unwrap();
@@ -76,7 +76,7 @@ async fn a_pin_believes_the_pinned_root_alone() {
 }
 
 #[tokio::test]
-async fn showing_the_pinned_root_without_its_signature_fools_nobody() {
+async fn a_chain_that_includes_the_pinned_root_without_its_signature_is_refused() {
     let cluster = Cluster::new("hospital");
     let pin = token::pin_of(&cluster.root.cert_pem).unwrap();
     let rogue = Cluster::new("hospital");
@@ -85,5 +85,5 @@ async fn showing_the_pinned_root_without_its_signature_fools_nobody() {
     let addr = impostor(&cluster, &dressed).await;
     assert!(dial(&pinned(pin).unwrap(), addr).await.is_err());
     let client_only = impostor(&cluster, &cluster.client("svc/ehr")).await;
-    assert!(dial(&pinned(pin).unwrap(), client_only).await.is_err(), "a service answered for a node");
+    assert!(dial(&pinned(pin).unwrap(), client_only).await.is_err(), "a service was accepted as a node");
 }

@@ -11,12 +11,12 @@ use crate::{Error, RecoveryKey, RootKey, secret_from_hex};
 
 const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens its cluster's backups: keep it offline.\n";
 
-/// The means to open a key ring.
+/// The content of a key file: the keys or the provider that can open a key ring.
 #[derive(Clone, Default)]
 pub struct KeyFile {
     /// Keys of file providers; the cluster's first key comes first.
     pub(crate) roots: Vec<RootKey>,
-    /// Newest first.
+    /// Recovery keys, newest first.
     pub(crate) recovery: Vec<RecoveryKey>,
     pub(crate) provider: Option<Provider>,
     pub(crate) ring: Option<Ring>,
@@ -59,7 +59,7 @@ impl KeyFile {
             for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 let (id, key) = line.split_once(' ')?;
                 let key = secret_from_hex(key.trim())?;
-                // The id is a checksum for a key that was typed in from paper.
+                // The id also serves as a checksum, for a key that was typed in from paper.
                 match (RootKey::new(&key), RecoveryKey::new(key)?) {
                     (root, _) if root.id() == id => file.roots.push(root),
                     (_, recovery) if recovery.id() == id => file.recovery.push(recovery),
@@ -86,7 +86,7 @@ impl KeyFile {
         self.recovery.iter().map(RecoveryKey::id).collect()
     }
 
-    /// The ids of the keys that a recovery key's file has taken over. They open copies from before that key.
+    /// The ids of the older keys in a recovery key's file. They open backups that were made before the newest key.
     pub fn older_ids(&self) -> Vec<String> {
         let Some((_, older)) = self.recovery.split_first() else {
             return Vec::new();
@@ -95,12 +95,12 @@ impl KeyFile {
         older.iter().map(RecoveryKey::id).chain(roots).collect()
     }
 
-    /// The text of a file with only this recovery key, which opens no key ring from before it.
+    /// The text of a file with only this recovery key. It cannot open key rings from before that key.
     pub fn with_only(key: &RecoveryKey) -> Zeroizing<String> {
         KeyFile::default().with_recovery_key(key, None)
     }
 
-    /// The text of a file with a new recovery key, which also opens all that this file and `first` open.
+    /// The text of a file with a new recovery key, this file's keys, and `first`.
     pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
         let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
         let mut add = |id: &str, key: &[u8; 32]| {

@@ -24,10 +24,10 @@ use crate::{Error, KeyFile, KeyProvider, RecoveryKey, RootKey, Secret, provider,
 /// A ring that could not be opened is not tried again for this long, however many key objects hold it.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Opens secrets by key id, and seals them with the current root key.
+/// Decrypts secrets by key id, and encrypts them with the current root key.
 pub struct KeyRing {
     inner: RwLock<Inner>,
-    /// Held while a foreign copy of a ring is opened.
+    /// Recent failures to open a backup's ring. The lock is held while such a ring is being opened.
     failures: Mutex<HashMap<Hash, (Instant, String)>>,
 }
 
@@ -83,7 +83,7 @@ impl KeyRing {
         KeyRing { inner: RwLock::new(inner), failures: Mutex::default() }
     }
 
-    /// The one loader. `active` and `pending` are the rings in a node's folder; offline commands have none.
+    /// Loads the keys. `active` and `pending` are the rings in a node's folder; offline commands have none.
     ///
     /// It may call the provider. If there are rings, one of them must open.
     pub fn load(file: KeyFile, active: Option<Ring>, pending: Option<Ring>) -> Result<KeyRing, Error> {
@@ -107,7 +107,7 @@ impl KeyRing {
         KeyRing::load(KeyFile::read(path)?, None, None)
     }
 
-    /// Opens a ring as a starting node would, but never with a recovery key. It calls the provider.
+    /// Checks that a starting node could open a ring without a recovery key. It calls the provider.
     pub fn check_provider(mut file: KeyFile, ring: &Ring) -> Result<(), Error> {
         let Err(error) = provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key) else {
             return Ok(());
@@ -128,12 +128,12 @@ impl KeyRing {
         key.ok_or_else(|| Error::UnknownKey(id.to_owned()))
     }
 
-    /// Whether the key with this id is at hand.
+    /// Whether the key with this id is loaded.
     pub fn has(&self, id: &str) -> bool {
         self.inner.read().key(id).is_some()
     }
 
-    /// Tries the key file, then the providers of the key file and of the active ring, then `trusted`.
+    /// Decrypts a ring. Tries the key file, then the providers of the key file and of the active ring, then `trusted`.
     ///
     /// A ring from a store is not authenticated yet, so credentials never go to the address that it names.
     fn unlock(&self, ring: &Ring, trusted: Option<&Provider>) -> Result<Body, Error> {
@@ -221,7 +221,7 @@ impl KeyRing {
         self.inner.write().others.retain(|digest, _| Some(*digest) == pending);
     }
 
-    /// Forgets the keys of a key file that was removed, except that of the provider.
+    /// Forgets the keys of a key file that was removed, except for the file provider's own key.
     pub fn forget_file(&self, provider_key: &str) {
         let mut inner = self.inner.write();
         inner.file.roots.retain(|key| key.id() == provider_key);
@@ -301,12 +301,12 @@ impl KeyRing {
         inner.file.with_recovery_key(new, first)
     }
 
-    /// Shows, for one change, that the caller can open the active ring.
+    /// A proof, bound to one change, that the caller can open the active ring.
     pub fn proof(&self, subject: &str) -> Vec<u8> {
         self.derive(&format!("key_change/{subject}")).to_vec()
     }
 
-    /// The same secret under the current root key.
+    /// Encrypts a secret again with the current root key.
     pub fn reseal(&self, sealed: &Sealed) -> Result<Sealed, Error> {
         let aad = sealed.parts().aad;
         self.seal(aad, &self.open(sealed, aad)?)

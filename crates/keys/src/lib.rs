@@ -5,7 +5,8 @@
 //! recovery key ───────┘         ├─► WAL keys ───► the passphrases of WAL archives
 //!                               └─► backup keys ► tenants' later backup keys
 //! ```
-//! Every call is synchronous. Those that may reach a provider say so, and block for up to a few seconds.
+//! Every call is synchronous. A call that may contact a provider is documented as such, and can block for a few
+//! seconds.
 
 mod key_file;
 mod key_ring;
@@ -56,7 +57,7 @@ pub enum Error {
         "key {0} is not in the key ring; give the root.key or the recovery key of the cluster that used it"
     )]
     UnknownKey(String),
-    /// Nothing at hand opens a ring.
+    /// None of the available keys opens a ring.
     #[error("{0}")]
     Locked(String),
     /// The provider failed or refused. A later attempt may succeed.

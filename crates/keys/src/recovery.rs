@@ -1,7 +1,7 @@
 //! The recovery key: an X25519 key whose private half stays in a safe.
 //!
-//! Nodes encrypt each new ring for it without holding it. Its public half is kept inside the ring's encrypted body, so
-//! that a reader of backups cannot make a ring that it opens.
+//! Nodes encrypt each new ring for this key without holding its private half. The public half is kept inside the ring's
+//! encrypted body, so that an attacker who can read backups cannot forge a ring that the recovery key opens.
 
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use reeve_domain::digest;
@@ -13,7 +13,7 @@ use crate::{Error, Secret, random, secret};
 
 const AAD: &[u8] = b"key_ring/recovery";
 
-/// The private half, with the public one.
+/// A recovery key pair.
 #[derive(Clone)]
 pub struct RecoveryKey {
     pub(crate) private: Secret,

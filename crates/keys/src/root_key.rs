@@ -22,7 +22,8 @@ pub trait KeyProvider: Send + Sync {
     /// Decrypts a secret, if it was encrypted with the same `aad`.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
 
-    /// The HMAC-SHA256 of `purpose` under the current root key. A rotation changes it, so nothing may be stored under it.
+    /// The HMAC-SHA256 of `purpose` under the current root key. A rotation changes it, so stored data must not depend
+    /// on it.
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>>;
 
     /// Encrypts a secret that is kept outside of the cluster. The ring must be kept with it.
@@ -30,7 +31,7 @@ pub trait KeyProvider: Send + Sync {
         Ok((self.seal(aad, plain)?, None))
     }
 
-    /// Decrypts such a secret. If its key is not at hand, this opens its ring, which may call the provider.
+    /// Decrypts an exported secret. If its key is not loaded, this opens its ring, which may call the provider.
     fn open_export(
         &self,
         sealed: &Sealed,
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_opens_at_its_own_place_only() {
+    fn a_secret_opens_only_with_its_own_aad_and_key() {
         let root = RootKey::new(&[3; 32]);
         let sealed = root.seal("credential/t_1/a/1", b"secret").unwrap();
         assert_eq!(root.open(&sealed, "credential/t_1/a/1").unwrap().as_slice(), b"secret");
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_is_private_and_whole() {
+    fn a_key_file_must_be_private_and_valid() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("root.key");
         assert!(matches!(RootKey::read(&path), Err(Error::Read { .. })));

@@ -4,8 +4,8 @@
 //! before the first change of keys:  nonce, ciphertext and tag, under the first root key
 //! afterwards:                       "ring DIGEST\n", then JSON with the ring, a key id and the envelope
 //! ```
-//! The envelope holds the tenant's keys, oldest first. Each object brings its ring, so the store and the provider or
-//! the recovery key are enough to read it, whichever step of a rotation it was last written in.
+//! The envelope holds the tenant's keys, oldest first. Each object includes its ring. So the store plus the provider or
+//! the recovery key is enough to read it, at any step of a rotation.
 
 use reeve_domain::backup::key_aad;
 use reeve_domain::cluster::keys::{Kind, Ring};
@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::root_key::{NONCE_LEN, VERSION};
 use crate::{Error, KeyProvider, KeyRing, Secret, random, secret};
 
-/// Of an object without a ring.
+/// The length of an object without a ring.
 const BARE_LEN: usize = NONCE_LEN + 32 + 16;
 
 #[derive(Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub struct TenantKeys {
     pub others: Vec<Secret>,
 }
 
-/// What every object begins with that holds this ring.
+/// The first line of every object that holds this ring.
 pub fn prefix(ring: &Ring) -> Vec<u8> {
     format!("ring {}\n", hex::encode(&digest::of(ring)[..8])).into_bytes()
 }
@@ -52,11 +52,11 @@ pub fn create(keys: &KeyRing, tenant: &TenantId) -> Result<Vec<u8>, Error> {
     seal(keys, tenant, with_derived(keys, vec![random()?])?)
 }
 
-/// Decrypts an object. If its key is not at hand, this may call the provider.
+/// Decrypts an object. If its key is not loaded, this may call the provider.
 pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKeys, Error> {
     let stored = stored_keys(keys, tenant, object)?;
     let current = stored.last().cloned().ok_or_else(|| damaged(tenant))?;
-    // A delayed write may have put an older object back.
+    // Add the derived keys too, because a delayed write may have put back an older object that lacks them.
     let mut others = with_derived(keys, stored)?;
     others.retain(|key| *key != current);
     others.reverse();
@@ -89,7 +89,8 @@ fn stored_keys(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<S
     Ok(plain.chunks(32).filter_map(secret).collect())
 }
 
-/// Later keys are derived, so that two agents that write one object at once write the same keys.
+/// Adds a key for each of the ring's backup keys. They are derived rather than random, so that two agents that write
+/// one object at once write the same keys.
 fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, Error> {
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts the body of a ring, under a key that is drawn for that one ring.
+//! Encrypts and decrypts the body of a ring, under a random key that is used only for that ring.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ pub(crate) struct Body {
     pub recovery: Option<[u8; 32]>,
 }
 
-/// The provider is left out, so that an operator can correct its address in a copy.
+/// The additional authenticated data. It omits the provider, so that an operator can correct its address in a copy.
 fn aad(ring: &Ring) -> Vec<u8> {
     let ids: Vec<&str> = ring.keys.iter().map(|key| key.id.as_str()).collect();
     format!("key_ring/{}/{}/{}", ring.first, ring.generation, ids.join(",")).into_bytes()

@@ -13,7 +13,7 @@ pub(super) async fn encrypt(provider: &Provider, plain: &str) -> Result<String, 
     result("Encrypt", &reply, "/CiphertextBlob")
 }
 
-/// Encrypts one byte, because `DescribeKey` would need another permission.
+/// Finds the key's ARN by encrypting one byte, because `DescribeKey` would need another permission.
 pub(super) async fn arn(provider: &Provider) -> Result<String, String> {
     let reply = send(provider, "Encrypt", json!({ "KeyId": provider.key, "Plaintext": "AA==" })).await?;
     result("Encrypt", &reply, "/KeyId")
@@ -23,7 +23,7 @@ pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String
     let mut reply =
         send(provider, "Decrypt", json!({ "KeyId": provider.key, "CiphertextBlob": wrapped })).await?;
     if (400..500).contains(&reply.status) && provider.is_kms_alias() {
-        // The alias may have moved. The ciphertext names the key that made it.
+        // The alias may point to another key by now. Without a key id, KMS uses the key that the ciphertext names.
         reply = send(provider, "Decrypt", json!({ "CiphertextBlob": wrapped })).await?;
     }
     result("Decrypt", &reply, "/Plaintext")

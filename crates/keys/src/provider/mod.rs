@@ -1,4 +1,4 @@
-//! Has a provider encrypt and decrypt the key of a ring, and reads secrets from Vault.
+//! Encrypts and decrypts a ring's key through a provider, and reads secrets from Vault.
 
 mod kms;
 mod vault;
@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RootKey, Secret, secret};
 
-/// For each request. A client gives a node five seconds for a change.
+/// The timeout of each request. It is below the five seconds that a client waits for a change.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const TEXT_BYTES_MAX: usize = 1 << 10;
@@ -85,7 +85,7 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
     Ok(())
 }
 
-/// Like [`validate`], for [`read_secret`]. An error calls `provider.key` `path`.
+/// Like [`validate`], for [`read_secret`]. Errors refer to `provider.key` as `path`.
 pub fn validate_secret(provider: &Provider, field: &str) -> Result<(), (&'static str, String)> {
     if !provider.ca_pem.is_empty() && provider.ca_file().is_none() {
         return Err(("ca_file", "must be an absolute path".to_owned()));
@@ -109,7 +109,7 @@ pub(crate) fn kms_arn(provider: &Provider) -> Result<String, Error> {
     block_on(provider, kms::arn(provider))
 }
 
-/// `files` are the keys of key files that were read already.
+/// Encrypts a ring's key through a provider. `files` are the keys of the key files that are already loaded.
 pub(crate) fn wrap_key(provider: &Provider, files: &[RootKey], key: &[u8; 32]) -> Result<String, Error> {
     let plain = Zeroizing::new(STANDARD.encode(key));
     match provider.kind {
@@ -161,7 +161,7 @@ fn failed(provider: &Provider, why: String) -> Error {
     Error::Provider { provider: provider.to_string(), why }
 }
 
-/// Runs on a thread of its own, because the caller may be on one of another runtime's.
+/// Runs a call on its own thread and runtime, because the caller may already be inside a runtime.
 fn block_on(
     provider: &Provider,
     call: impl Future<Output = Result<String, String>> + Send,
@@ -209,7 +209,7 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
         None => own?,
     };
     match provider.ca_file() {
-        // Empty text would stand for the public CAs.
+        // An empty string would mean trusting the public CAs.
         Some(path) if pem.is_empty() => Err(format!("{path} is empty")),
         _ => Ok(pem),
     }
@@ -270,7 +270,7 @@ fn field(response: &Value, pointer: &str) -> Result<String, String> {
     text.map(str::to_owned).ok_or_else(|| format!("its response has no {pointer}; check the address"))
 }
 
-/// A server's own words, fit for one line of a log.
+/// Shortens a server's error message to one printable line for the log.
 fn one_line(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     words.join(" ").chars().filter(|c| !c.is_control()).take(300).collect()

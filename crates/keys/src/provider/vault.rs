@@ -1,4 +1,6 @@
-//! Vault's transit and key-value engines. Each call logs in anew and revokes its token, since a kept token would have to be renewed.
+//! Vault's transit and key-value engines.
+//!
+//! Each call logs in and then revokes its token, since a kept token would have to be renewed.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,17 +15,18 @@ use zeroize::Zeroizing;
 
 use super::{Reply, field, is_private, one_line, request, url_of};
 
-/// Requests for one call, with redirects and retries.
+/// The most requests for one call, including redirects and retries.
 const REQUESTS_MAX: usize = 4;
-/// For a performance standby that has yet to learn of a new token.
+/// The delay before a retry on a performance standby that has not replicated a new token yet.
 const CATCH_UP: Duration = Duration::from_millis(250);
 
-/// The AppRole logins that Vault refused, and why. Five failures lock the role for every node, so none is repeated.
+/// The AppRole logins that Vault refused, and why. They are not retried, because five failures lock the role for all
+/// nodes.
 static REFUSED: Mutex<BTreeMap<Hash, String>> = Mutex::new(BTreeMap::new());
 
 struct Token {
     text: Zeroizing<String>,
-    /// Otherwise it is the operator's, and must not be revoked.
+    /// Whether Reeve's own login created it. Otherwise it is the operator's token, and must not be revoked.
     is_from_login: bool,
 }
 
@@ -57,7 +60,7 @@ pub(super) async fn read_secret(provider: &Provider, name: &str) -> Result<Zeroi
 
 async fn secret_fields(provider: &Provider, token: &Token) -> Result<Value, String> {
     let given = provider.key.trim_matches('/');
-    // As `vault kv get` does. Any token that may read the secret may ask this.
+    // Look up the engine's version as `vault kv get` does. Any token that may read the secret may do this.
     let engine = format!("sys/internal/ui/mounts/{given}");
     let engine = send(provider, &engine, Some(token), None).await?.body;
     let is_versioned = engine["data"]["options"]["version"] == "2";
@@ -126,7 +129,7 @@ async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<Strin
         return Err(why.clone());
     }
     let reply = send(provider, &path, None, Some(body)).await?;
-    // A role that is locked already answers 403, and that passes.
+    // A role that is already locked gets a 403. The lockout is temporary, so that login may be retried.
     let counts_towards_lockout = provider.auth == Auth::Approle && reply.status == 400;
     match accepted(&path, reply) {
         Err(why) if counts_towards_lockout => {
@@ -138,7 +141,7 @@ async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<Strin
     }
 }
 
-/// Follows a standby's redirect to the active node.
+/// Sends a request, and follows a standby's redirect to the active node.
 async fn send(
     provider: &Provider,
     path: &str,

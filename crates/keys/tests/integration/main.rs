@@ -16,7 +16,7 @@ fn file(byte: u8) -> KeyFile {
     KeyFile::parse(&hex::encode([byte; 32])).unwrap()
 }
 
-/// What a node or an offline command has that was given only this file.
+/// The keys of a node or an offline command that was given only this file.
 fn given(file: KeyFile) -> KeyRing {
     KeyRing::load(file, None, None).unwrap()
 }

@@ -44,7 +44,7 @@ fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     ring
 }
 
-/// While the provider is down, open keys work, nothing changes, and only the recovery key opens the ring.
+/// Checks that during an outage loaded keys still work, changes fail, and only the recovery key opens the ring.
 fn check_outage(keys: &KeyRing, ring: &Ring, recovery: &str, expected: &str) {
     assert!(keys.open(&keys.seal("a", b"").unwrap(), "a").is_ok());
     assert!(error_of(keys.next(99, Stamp(1), add(&[Kind::Root]))).contains(expected));

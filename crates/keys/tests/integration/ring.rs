@@ -44,7 +44,7 @@ fn secrets_open_by_key_id_until_their_key_is_retired() {
 }
 
 #[test]
-fn the_safe_opens_every_export_or_the_error_names_what_does() {
+fn the_newest_recovery_file_opens_every_export_and_errors_name_the_needed_key() {
     let folder = tempfile::tempdir().unwrap();
     let keys = given(file(1));
     let mut exports = Vec::new();
@@ -157,7 +157,7 @@ fn a_tenants_keys_are_kept_through_rotations_and_replaced_on_request() {
     let keys = given(file(1));
     let bare = tenant_key::create(&keys, &tenant()).unwrap();
     let first = tenant_key::open(&keys, &tenant(), &bare).unwrap().current;
-    assert_eq!(bare.len(), 60, "as release 0.1 reads it");
+    assert_eq!(bare.len(), 60, "the length that release 0.1 reads");
 
     let ring = change(&keys, add(&[Kind::Root]));
     let rotated = tenant_key::rewrap(&keys, &tenant(), &bare).unwrap();

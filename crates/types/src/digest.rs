@@ -17,7 +17,7 @@ pub fn of<T: Serialize + ?Sized>(value: &T) -> Hash {
     of_large(value, || {})
 }
 
-/// The same, and `between` is called each time that another piece of it is done.
+/// Like `of`, but calls `between` after each piece of a large value, so that the caller can yield.
 pub fn of_large<T: Serialize + ?Sized>(value: &T, between: fn()) -> Hash {
     let mut hasher = Hasher::new(between);
     match value.serialize(&mut hasher) {
@@ -41,8 +41,8 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// A digest that is reckoned once. It says nothing of its own about what it stands in: a copy begins without one, and all
-/// are alike.
+/// A lazily computed digest. It does not affect the value that contains it: a clone starts empty, and all instances
+/// compare equal.
 #[derive(Default)]
 pub struct CachedDigest(OnceLock<Hash>);
 
@@ -72,7 +72,7 @@ impl fmt::Debug for CachedDigest {
     }
 }
 
-/// Small values gather before they are hashed: most are a byte or a word.
+/// Buffers small values before hashing them, since most are only a few bytes long.
 struct Hasher {
     sum: Sha256,
     gathered: [u8; GATHERED_MAX],
@@ -81,11 +81,11 @@ struct Hasher {
     between: fn(),
 }
 
-/// Bytes that are hashed at once.
+/// The size of the buffer.
 const GATHERED_MAX: usize = 1024;
-/// A piece is so many times that: about a quarter of a millisecond.
+/// `between` is called after this many buffers, which take about a quarter of a millisecond.
 const PIECE: usize = 128;
-/// A tag and a length.
+/// The size of a value's tag and length.
 const HEAD: usize = 9;
 
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Hasher {
         Ok(())
     }
 
-    /// The same for a value whose length the compiler knows: most are a byte or a word, and there are many.
+    /// Like `feed`, but faster for the many small values whose length is known at compile time.
     #[inline]
     fn feed_fixed<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Result<(), HashError> {
         let mut head = [tag; HEAD];
@@ -377,12 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_hashed_in_pieces_to_the_same_end() {
+    fn hashing_in_pieces_gives_the_same_digest() {
         static PIECES: AtomicUsize = AtomicUsize::new(0);
         let between = || {
             PIECES.fetch_add(1, Ordering::Relaxed);
         };
-        // Each takes its tag, its length and itself: ten bytes.
+        // Each element is hashed as ten bytes: its tag, its length and its value.
         let large = vec![7u8; PIECE * GATHERED_MAX * 21 / 20];
         assert_eq!(of_large(&large, between), of(&large));
         assert_eq!(PIECES.load(Ordering::Relaxed), 10);

@@ -13,12 +13,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// How long after `earlier` this is; zero when it is not.
+    /// The milliseconds since `earlier`, or zero if `earlier` is later.
     pub fn millis_since(self, earlier: Stamp) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// This much later.
+    /// This time plus `millis`.
     pub fn plus_millis(self, millis: u64) -> Stamp {
         Stamp(self.0.saturating_add(millis))
     }
@@ -51,7 +51,7 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The one after this.
+            /// The next number.
             pub fn next(self) -> $name {
                 $name(self.0 + 1)
             }
@@ -66,7 +66,7 @@ macro_rules! number {
 }
 
 number!(
-    /// Number of the last applied change: one counter for the whole registry.
+    /// The number of the last applied change. There is one counter for the whole registry.
     Revision
 );
 number!(
@@ -78,18 +78,18 @@ number!(
     PlacementNumber
 );
 number!(
-    /// A registry node. Never used again once removed.
+    /// The id of a registry node. It is never reused after the node is removed.
     NodeId
 );
 
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal, $digits:literal) => {
         $(#[$doc])*
-        // Held in place: maps copy their keys with each change, and a shared text would be counted up and down for each.
+        // Stored inline: maps copy their keys on each change, and an `Arc<str>` would update its count each time.
         #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
         pub struct $name(ArrayString<{ $prefix.len() + $digits }>);
 
-        /// The order of their texts.
+        /// Ids sort like their text.
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &$name) -> Ordering {
@@ -117,7 +117,7 @@ macro_rules! hex_id {
                 }
             }
 
-            /// Makes an id from chance that was drawn elsewhere; the digits that do not fit are dropped.
+            /// Makes an id from a random number. Digits that do not fit are dropped.
             pub fn from_random(random: u64) -> $name {
                 let digits = format!("{random:016x}");
                 let mut text = ArrayString::from($prefix).unwrap_or_default();
@@ -125,7 +125,7 @@ macro_rules! hex_id {
                 $name(text)
             }
 
-            /// The text of it.
+            /// The id as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -156,7 +156,8 @@ macro_rules! hex_id {
     };
 }
 
-/// The digits that an id ends with, as one number: a map compares a dozen keys to find one, and texts are compared by a call.
+/// An id's digits as one number that sorts like the text. A map lookup compares about a dozen keys, and comparing
+/// strings would need a function call for each.
 #[inline]
 fn rank<const DIGITS: usize>(id: &str) -> u128 {
     let mut rank = [0; size_of::<u128>()];
@@ -166,7 +167,7 @@ fn rank<const DIGITS: usize>(id: &str) -> u128 {
     u128::from_be_bytes(rank)
 }
 
-/// Reads a text where it lies, by its parser.
+/// A serde visitor that passes a borrowed string to a parser.
 pub(crate) struct Text<P>(pub(crate) P);
 
 impl<T, E: fmt::Display, P: FnOnce(&str) -> Result<T, E>> Visitor<'_> for Text<P> {
@@ -224,19 +225,19 @@ hex_id!(
     12
 );
 hex_id!(
-    /// A finding: of the same thing on the same instance always the same.
+    /// A finding. The same problem on the same instance always has the same id.
     FindingId,
     "f_",
     16
 );
 hex_id!(
-    /// An alert: of the same thing about the same subject always the same.
+    /// An alert. The same kind of alert about the same subject always has the same id.
     AlertId,
     "a_",
     16
 );
 hex_id!(
-    /// A session: the start of its secret's hash.
+    /// A session. The id is the start of its secret's hash.
     SessionId,
     "s_",
     16
@@ -267,14 +268,14 @@ impl BackupId {
     }
 }
 
-/// An id that does not have its shape.
+/// A text that is not a well-formed id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an id of the form {expected}")]
 pub struct IdError {
     expected: &'static str,
 }
 
-/// What a caller calls one mutating request, so that it can be sent again.
+/// The id that a caller gives to a mutating request, so that it can be retried safely.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct RequestId(Arc<str>);
 
@@ -289,13 +290,13 @@ impl RequestId {
         Ok(RequestId(text.into()))
     }
 
-    /// The text of it.
+    /// The id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// A request id that cannot be one.
+/// A text that is not a valid request id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a request_id has 1 to 64 visible ASCII characters; use a UUID")]
 pub struct RequestIdError;
@@ -317,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_keep_their_shape() {
+    fn ids_have_a_prefix_and_a_fixed_number_of_hex_digits() {
         assert_eq!(TenantId::from_random(0x0123_4567_89ab_cdef).as_str(), "t_456789abcdef");
         assert!(TenantId::parse("t_456789abcdef").is_ok());
         for odd in [
@@ -337,7 +338,7 @@ mod tests {
     #[test]
     fn ids_are_in_the_order_of_their_texts() {
         fn hold<T: Ord + fmt::Display>(make: fn(u64) -> T) {
-            // Each place with the least and the greatest of both kinds of digit.
+            // At each position, try the smallest and the largest decimal digit and letter.
             let numbers = (0..16).flat_map(|position| [0, 1, 9, 10, 15].map(|digit| digit << (4 * position)));
             let ids: Vec<T> = numbers.flat_map(|number: u64| [number, !number]).map(make).collect();
             for (one, other) in ids.iter().flat_map(|one| ids.iter().map(move |other| (one, other))) {
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_never_run_back() {
+    fn millis_since_a_later_stamp_is_zero() {
         assert_eq!(Stamp(5).millis_since(Stamp(9)), 0);
         assert_eq!(Stamp(9).millis_since(Stamp(5)), 4);
     }

@@ -5,16 +5,16 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// An envelope made before it was proposed. What it is bound to binds it to its place, so that two cannot be swapped.
+/// A secret that was encrypted before it was proposed. Its `aad` names where it belongs, so two cannot be swapped.
 ///
-/// It is one piece of memory: a registry holds three for each tenant.
+/// It uses a single allocation, because a registry holds three for each tenant.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Sealed {
     version: u32,
     kid_end: u32,
     nonce_end: u32,
     aad_end: u32,
-    /// Its parts, one behind the other.
+    /// The key id, nonce, aad and ciphertext, concatenated.
     bytes: Box<[u8]>,
 }
 
@@ -22,19 +22,19 @@ pub struct Sealed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename = "Sealed")]
 pub struct Parts<'a> {
-    /// Which key sealed it.
+    /// The id of the key that encrypted it.
     pub kid: &'a str,
     /// Layout of the envelope.
     pub version: u32,
     /// Never used twice with one key.
     pub nonce: &'a [u8],
-    /// What it was bound to, for example `credential/t_0123456789ab/a/1`.
+    /// The additional authenticated data, for example `credential/t_0123456789ab/a/1`.
     pub aad: &'a str,
     /// Ciphertext and tag.
     pub ciphertext: &'a [u8],
 }
 
-/// The parts as they are read: bytes in one piece where they were written so, and one by one where not.
+/// The parts during decoding. Bytes are borrowed if they were written as a byte string, and copied if as an array.
 #[derive(Deserialize)]
 #[serde(rename = "Sealed", deny_unknown_fields)]
 struct DecodedParts<'a> {
@@ -50,7 +50,7 @@ struct DecodedParts<'a> {
 }
 
 impl Sealed {
-    /// None when it is longer than any secret is.
+    /// `None` if the parts before the ciphertext exceed 4 GiB.
     pub fn new(parts: Parts<'_>) -> Option<Sealed> {
         let Parts { kid, version, nonce, aad, ciphertext } = parts;
         let bytes = [kid.as_bytes(), nonce, aad.as_bytes(), ciphertext].concat();
@@ -60,7 +60,7 @@ impl Sealed {
         Some(Sealed { version, kid_end, nonce_end, aad_end, bytes: bytes.into() })
     }
 
-    /// All of it.
+    /// Borrows the parts.
     pub fn parts(&self) -> Parts<'_> {
         let (head, ciphertext) = self.bytes.split_at(self.aad_end as usize);
         let (head, aad) = head.split_at(self.nonce_end as usize);
@@ -69,7 +69,7 @@ impl Sealed {
     }
 }
 
-/// What was put in as text.
+/// Converts back a part that `Sealed::new` received as a string.
 fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
@@ -113,7 +113,7 @@ mod tests {
     };
 
     #[test]
-    fn its_parts_come_out_as_they_went_in() {
+    fn parts_round_trip() {
         let sealed = Sealed::new(PARTS).unwrap();
         assert_eq!(sealed.parts(), PARTS);
         let empty = Parts { kid: "", version: 0, nonce: &[], aad: "", ciphertext: &[] };
@@ -121,7 +121,7 @@ mod tests {
         assert_ne!(Sealed::new(empty).unwrap(), sealed);
     }
 
-    /// As each release has written it.
+    /// The layout that every release has written.
     #[derive(Serialize)]
     struct EncodedParts {
         kid: String,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_as_its_parts_are() {
+    fn sealed_is_encoded_like_a_plain_struct_of_its_parts() {
         let sealed = Sealed::new(PARTS).unwrap();
         let written = EncodedParts {
             kid: PARTS.kid.to_owned(),

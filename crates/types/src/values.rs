@@ -8,23 +8,23 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::ids::Text;
 
-/// Why a word was turned away.
+/// Why a value is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WordError {
     /// Too short or too long.
     #[error("has {got} characters; {min} to {max} are allowed")]
     Length {
-        /// How many it has.
+        /// The actual length.
         got: usize,
-        /// The fewest.
+        /// The minimum length.
         min: usize,
-        /// The most.
+        /// The maximum length.
         max: usize,
     },
-    /// A character that may not be there.
+    /// A character that is not allowed.
     #[error("holds {0:?}; {1}")]
     Letter(char, &'static str),
-    /// Not of the form it should have.
+    /// The value has the wrong format.
     #[error("{0}")]
     Form(&'static str),
 }
@@ -36,7 +36,7 @@ macro_rules! word {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The text of it.
+            /// The value as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -67,7 +67,7 @@ word!(
     Slug
 );
 word!(
-    /// The name of a region, group, member or channel: as a slug, up to 63 characters.
+    /// The name of a region, group, member or channel. It has the same rules as a slug, but up to 63 characters.
     Name
 );
 word!(
@@ -92,7 +92,7 @@ impl Name {
 }
 
 impl Domain {
-    /// Reads a domain; upper case, a port and a trailing dot are what a Host header brings, and are taken off.
+    /// Parses a domain. As in a Host header, it may have upper case, a port and a trailing dot, which are normalized.
     pub fn parse(text: &str) -> Result<Domain, WordError> {
         let is_port = |port: &str| port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok();
         let host = match text.rsplit_once(':') {
@@ -130,7 +130,7 @@ fn dashed(text: &str, max: usize) -> Result<(), WordError> {
     Ok(())
 }
 
-/// Something that names one tenant from outside. Those that most tenants have no use for take no more room than the others.
+/// An external identifier of one tenant. The rare variants are boxed, so that they do not enlarge the enum.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Claim {
@@ -224,7 +224,7 @@ pub enum Setting {
     Text(String),
 }
 
-/// Most labels, and most settings.
+/// The maximum number of labels, and of settings.
 pub const LABELS_MAX: usize = 64;
 
 /// An address range, written `10.1.0.0/16`; host bits must be zero.
@@ -236,7 +236,7 @@ pub struct Cidr {
 }
 
 impl Cidr {
-    /// Reads a range. A bare address is the range of it alone.
+    /// Parses a range. An address without a prefix length is a range of one address.
     pub fn parse(text: &str) -> Result<Cidr, WordError> {
         const FORM: WordError =
             WordError::Form("an address range must look like 10.1.0.0/16 or 2001:db8::/32");
@@ -261,7 +261,7 @@ impl Cidr {
         Ok(cidr)
     }
 
-    /// Whether the address lies in it; an IPv4 address written as an IPv6 one is the same address.
+    /// Whether the range contains the address. An IPv4-mapped IPv6 address counts as its IPv4 address.
     pub fn contains(&self, address: IpAddr) -> bool {
         let shift = |bits_max: u32| bits_max - u32::from(self.prefix);
         match (self.address, address.to_canonical()) {
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn domains_are_read_as_a_host_header_brings_them() {
+    fn domains_are_parsed_as_in_a_host_header() {
         for text in ["choray.ehr.vn", "ChoRay.EHR.vn", "choray.ehr.vn.", "choray.ehr.vn:8443"] {
             assert_eq!(Domain::parse(text).map(String::from), Ok("choray.ehr.vn".to_owned()));
         }
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn slugs_are_narrow() {
+    fn slugs_allow_only_lowercase_letters_digits_and_inner_dashes() {
         assert!(Slug::parse("cho-ray").is_ok());
         for odd in ["", "-a", "a-", "A", "a_b", "a;b", "a'b", &"a".repeat(41)] {
             assert!(Slug::parse(odd).is_err(), "{odd}");

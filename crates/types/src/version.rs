@@ -13,10 +13,10 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// What this program knows.
+    /// The versions that this program supports.
     pub const KNOWN: Versions = Versions { min: OLDEST, max: RELEASE_0_4 };
 
-    /// Whether a cluster at this version may be taken part in.
+    /// Whether the range includes this version.
     pub fn holds(self, version: u32) -> bool {
         (self.min..=self.max).contains(&version)
     }
@@ -37,15 +37,18 @@ pub const OLDEST: u32 = 8;
 /// The version of a `Found` command that names none.
 pub const FIRST: u32 = 1;
 
-// A node's version is 0 until it has applied `Found`, so it can write the layouts from before these three in any cluster.
-/// Since here a node's snapshot holds State in pieces.
+// The three versions below predate `OLDEST`. A node can still write the layouts from before them, because its version
+// is 0 until it has applied `Found`.
+
+/// From this version on, a node's snapshot holds State in pieces.
 pub const PIECES: u32 = 5;
-/// Since here a node's archive appends its blocks to a file of their own.
+/// From this version on, a node's archive appends its blocks to a separate file.
 pub const BLOCK_FILE: u32 = 6;
-/// Since here a node's archive keeps the index of audit records in pages.
+/// From this version on, a node's archive keeps the index of audit records in pages.
 pub const INDEX_PAGES: u32 = 7;
 
-/// The version of release 0.1, which added pushed schemas, rollouts, standbys, group settings, tenants' backups and moves.
+/// The version of release 0.1, which added pushed schemas, rollouts, standbys, group settings, tenants' backups and
+/// moves.
 pub const RELEASE_0_1: u32 = 9;
 /// The version of release 0.2, which added checked restores, single sign-on, policies, key rotation, the audit store,
 /// masking, webhooks and change streams, among others.

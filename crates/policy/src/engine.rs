@@ -1,7 +1,7 @@
-//! A parsed set of policies, which remembers its verdicts.
+//! A parsed set of policies, with a cache of its verdicts.
 //!
-//! Callers and tenants are first reduced to what the rules can tell apart. Most tenants then share a few verdicts, and
-//! Cedar runs once for each.
+//! Callers and tenants are first reduced to the attributes that the rules can distinguish. Most tenants then share a
+//! few cache keys, and Cedar runs once for each key.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -27,7 +27,7 @@ pub struct Engine {
     rules: Vec<Rule>,
     /// For each action, the rules whose head includes it.
     rules_of: Vec<Vec<usize>>,
-    /// A stored policy that cannot be parsed. It forbids everything.
+    /// Names a stored policy that cannot be parsed. If set, everything is forbidden.
     broken: Option<Arc<str>>,
     /// Every string in the rules.
     words: HashSet<String>,
@@ -52,7 +52,7 @@ struct KnownSubject {
     is_restricted: Vec<bool>,
 }
 
-/// A resource as far as the rules can tell it from others.
+/// A resource, reduced to the attributes that the rules can distinguish.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResourceKey {
     pub(crate) slug: String,
@@ -107,7 +107,7 @@ impl Engine {
         self.words.contains("approved")
     }
 
-    /// Finds the rules that concern a caller, once.
+    /// Finds the rules that apply to a caller. The result is cached.
     pub fn scope(self: &Arc<Engine>, mut subject: Subject) -> Scope {
         subject.source = match self.uses_source {
             true => subject.source.to_canonical(),
@@ -154,7 +154,8 @@ impl Scope {
     /// Resources with the same key get the same verdicts.
     pub fn key(&self, resource: &Resource) -> ResourceKey {
         let engine = &self.engine;
-        // Cedar can only test a set for literals, and no other attribute contains a '='.
+        // Rules can only compare labels with string literals, and no other attribute contains a '='. So all labels that
+        // no rule spells out behave alike.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
             if engine.words.contains(&label) { label } else { OTHER.to_owned() }
@@ -172,7 +173,7 @@ impl Scope {
         }
     }
 
-    /// What [`Scope::key`] tells apart, as one string. A write asks about ten questions, so this allocates only once.
+    /// The attributes of [`Scope::key`] as one string. A write needs about ten decisions, so this allocates only once.
     fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
         let engine = &self.engine;
         let slug = if engine.tells_slugs_apart || slug.is_empty() { slug } else { OTHER };
@@ -204,7 +205,7 @@ impl Scope {
         }
     }
 
-    /// The same for `Resource::of`.
+    /// The verdict on `Resource::of`, without copying the tenant's labels.
     pub fn decide_row(&self, action: &str, state: &State, tenant: &Tenant) -> Verdict {
         self.decide_parts(action, tenant.slug.as_str(), Resource::region_of(state, tenant), &tenant.labels)
     }

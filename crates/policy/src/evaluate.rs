@@ -1,4 +1,4 @@
-//! Asks Cedar one question.
+//! Evaluates one authorization request with Cedar.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) fn verdict(
     }
 }
 
-/// The first rule that forbids. Cedar skips a rule that fails; here it forbids.
+/// The name of the first rule that forbids. Cedar skips a rule whose evaluation fails, but here such a rule forbids.
 fn forbidding(
     rules: &[&Rule],
     subject: &Subject,

@@ -9,9 +9,10 @@ use serde_json::Value;
 
 use crate::ActionSpec;
 
-/// The deepest expression. Each `&&` and `||` of a chain counts.
+/// The maximum depth of an expression. Each `&&` and `||` of a chain counts.
 const DEPTH_MAX: usize = 40;
-/// Cedar's parser and validator recurse, and the syntax tree exists before its depth is checked.
+/// The stack size for Cedar's parser and validator. They recurse, and build the syntax tree before its depth is
+/// checked.
 const STACK_BYTES: usize = 256 << 20;
 
 /// Why a policy cannot be applied.
@@ -54,7 +55,7 @@ impl Rule {
     }
 }
 
-/// Call it inside `with_large_stack`.
+/// Parses a policy's text. Call it inside `with_large_stack`.
 pub(crate) fn parse(name: &str, text: &str) -> Result<Vec<Rule>, Invalid> {
     let set =
         PolicySet::from_str_with_depth_limit(text, DEPTH_MAX).map_err(|error| Invalid::at(text, &error))?;

@@ -43,7 +43,8 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
     rule::with_large_stack(|| {
         let rules = rule::parse("", text)?;
         rules.iter().try_for_each(|rule| check_names(actions, rule))?;
-        // Cedar checks each rule once per action. All have the same types, so the named ones and one per kind suffice.
+        // Cedar checks each rule once per action. All actions have the same types, so it is enough to check those that
+        // a rule names, and one for each combination of groups.
         let mut kinds = BTreeSet::new();
         let is_named = |action: &ActionSpec| rules.iter().any(|rule| rule.words.contains(action.name));
         let needed = actions.iter().filter(|action| kinds.insert(action.groups.clone()) || is_named(action));
@@ -71,7 +72,7 @@ pub fn entities(text: &str) -> Result<BTreeSet<(String, String)>, Invalid> {
     })
 }
 
-/// A misspelled name would make a rule that forbids nothing.
+/// Refuses unknown actions and roles, because a misspelled name would make a rule that forbids nothing.
 fn check_names(actions: &[ActionSpec], rule: &Rule) -> Result<(), Invalid> {
     let groups = groups(actions);
     for uid in rule.policy.entity_literals() {

@@ -82,7 +82,7 @@ fn a_rule_can_use_each_attribute() {
 }
 
 #[test]
-fn a_caller_without_single_sign_on_is_older_than_any_limit() {
+fn a_caller_without_single_sign_on_exceeds_any_sign_in_age() {
     let subject = Subject { sign_in_minutes: None, ..ann() };
     let scope =
         scope("forbid (principal, action, resource) when { context.sign_in_minutes > 600 };", subject);
@@ -102,7 +102,7 @@ fn approval_lifts_only_the_rules_that_ask_for_it() {
 }
 
 #[test]
-fn errors_forbid() {
+fn a_policy_that_cannot_be_parsed_or_evaluated_forbids() {
     let overflow =
         "forbid (principal, action, resource) when { context.sign_in_minutes * 9223372036854775807 < 0 };";
     let fleet = Resource::default();
@@ -117,7 +117,7 @@ fn errors_forbid() {
 }
 
 #[test]
-fn tenants_that_no_rule_tells_apart_share_a_key() {
+fn tenants_that_no_rule_distinguishes_share_a_key() {
     let text = r#"forbid (principal, action in Action::"change", resource) when { resource.labels.contains("env=prod") };"#;
     let scope = scope(text, ann());
     let key = |slug, labels: &[(&str, &str)]| scope.key(&tenant(slug, labels));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const VERSION: u32 = 1;
 /// The shard of the records that belong to no tenant.
 pub(crate) const FLEET: &str = "fleet";
-/// Precedes the JSON in what is signed.
+/// The prefix of the signed bytes, before the JSON.
 const CONTEXT: &[u8] = b"reeve audit checkpoint\n";
 
 /// A hash or a public key, written as 64 hex digits.
@@ -19,12 +19,12 @@ const CONTEXT: &[u8] = b"reeve audit checkpoint\n";
 #[serde(try_from = "String", into = "String")]
 pub struct Hex(pub Hash);
 
-/// What is signed.
+/// The signed content of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checkpoint {
     pub version: u32,
-    /// From 1, without gaps, also across restores of the registry.
+    /// Counts from 1 without gaps, also across restores of the registry.
     pub number: u64,
     /// The hash of the checkpoint before it. Zeros in the first.
     pub previous: Hex,
@@ -44,9 +44,9 @@ pub struct Checkpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expiry {
-    /// Those that the checkpoints up to this number cover.
+    /// The records that checkpoints up to this number cover may be removed.
     pub through: u64,
-    /// The lower numbers of the shards that a legal hold protects.
+    /// For each shard under a legal hold, a lower number that applies instead of `through`.
     pub held: BTreeMap<String, u64>,
 }
 
@@ -68,21 +68,21 @@ pub struct MemberHead {
     pub hash: Hex,
 }
 
-/// A checkpoint with a valid signature by the key that it names. Whose key that is has not been checked.
+/// A checkpoint with a valid signature by the key that it names. Whether that key is trusted has not been checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
     pub checkpoint: Checkpoint,
-    /// The object.
+    /// The bytes of the stored object.
     pub bytes: Vec<u8>,
-    /// Its SHA-256.
+    /// The SHA-256 of `bytes`.
     pub hash: Hash,
 }
 
-/// The private key.
+/// The private key that signs checkpoints.
 pub struct Signer(Ed25519KeyPair);
 
 impl Signer {
-    /// From 32 random bytes.
+    /// Derives the key from 32 random bytes.
     pub fn from_seed(seed: &[u8]) -> Result<Signer, String> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed);
         pair.map(Signer).map_err(|error| format!("the signing key is invalid: {error}"))
@@ -92,10 +92,10 @@ impl Signer {
         Hex(self.0.public_key().as_ref().try_into().unwrap_or_default())
     }
 
-    /// Also sets the checkpoint's `key`.
+    /// Sets the checkpoint's `key`, and signs it.
     pub fn sign(&self, mut checkpoint: Checkpoint) -> Signed {
         checkpoint.key = self.public();
-        // It holds only strings and numbers, which JSON cannot refuse.
+        // Serializing strings and numbers cannot fail.
         let json = serde_json::to_string(&checkpoint).unwrap_or_default();
         let signature = self.0.sign(&[CONTEXT, json.as_bytes()].concat());
         let bytes = format!("{json}\n{}\n", hex::encode(signature.as_ref())).into_bytes();
@@ -104,7 +104,7 @@ impl Signer {
 }
 
 impl Signed {
-    /// Checks every byte.
+    /// Parses a checkpoint and verifies its signature. Any changed byte is an error.
     pub fn parse(bytes: &[u8]) -> Result<Signed, String> {
         #[derive(Deserialize)]
         struct Versioned {
@@ -130,13 +130,14 @@ impl Signed {
 }
 
 impl Expiry {
-    /// The last checkpoint whose records of this shard may be gone. `""` is a server's records, which count as the fleet's.
+    /// The last checkpoint whose records of this shard may have been removed. The shard `""` stands for a server's own
+    /// records, which count as the fleet's.
     pub fn of(&self, shard: &str) -> u64 {
         let shard = if shard.is_empty() { FLEET } else { shard };
         self.held.get(shard).copied().unwrap_or(self.through)
     }
 
-    /// Adds what another checkpoint allows.
+    /// Extends this expiry by what another one allows to be removed.
     pub(crate) fn merge(&mut self, other: &Expiry) {
         let shards = self.held.keys().chain(other.held.keys());
         let held = shards.map(|shard| (shard.clone(), self.of(shard).max(other.of(shard))));

@@ -9,10 +9,12 @@ use crate::checkpoint::{Checkpoint, FLEET};
 use crate::objects;
 use crate::write::read_own;
 
-/// Whether a shard is under a legal hold now. It is asked before each deletion, since a hold may be newer than the checkpoint.
+/// Whether a shard is under a legal hold now. Called before each deletion, since a hold may be newer than the
+/// checkpoint.
 pub type IsHeld<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
-/// Returns how many objects it removed. `stores` are all that hold audit records. One that fails holds up no other.
+/// Removes expired records from all `stores`, and returns how many objects it removed. If one store fails, the others
+/// are still swept.
 pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> Result<u64, StoreError> {
     let expiry = &newest.expiry;
     if expiry.through == 0 {
@@ -47,7 +49,7 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
 struct Sweep<'a> {
     newest: &'a Checkpoint,
     is_held: IsHeld<'a>,
-    /// The last entry that a checkpoint covers, by its number and the member.
+    /// The last entry that a checkpoint covers, by checkpoint number and member.
     last_entries: BTreeMap<(u64, String), u64>,
     removed: u64,
 }

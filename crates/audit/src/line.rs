@@ -9,7 +9,7 @@
 use reeve_domain::audit::{Head, Record};
 use serde::{Deserialize, Serialize};
 
-/// A line as it is understood.
+/// A parsed line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
     Record(Record),
@@ -49,7 +49,7 @@ struct HeadFields {
 }
 
 impl Line {
-    /// Reads a line without its end.
+    /// Parses a line without its newline.
     pub fn parse(text: &str) -> Result<Line, String> {
         let written: RawLine =
             serde_json::from_str(text).map_err(|_| "it is neither a record nor a head".to_owned())?;
@@ -75,7 +75,7 @@ impl Line {
         Ok(line)
     }
 
-    /// The line, without its end.
+    /// Formats the line without a newline.
     pub fn write(&self) -> String {
         let written = match self {
             Line::Record(record) => RawLine::Record(RecordLine {
@@ -94,7 +94,7 @@ impl Line {
                 },
             }),
         };
-        // Strings and numbers alone: there is nothing in them that JSON could refuse.
+        // Serializing strings and numbers cannot fail.
         serde_json::to_string(&written).unwrap_or_default()
     }
 }

@@ -4,7 +4,7 @@
 //! audit/checkpoints/NUMBER.v1
 //! audit/registry/NUMBER/SHARD.FIRST.HASH.jsonl     records that were written for this checkpoint
 //! ```
-//! `HASH` is the last record's, so an attempt that is repeated with more records never needs the same name.
+//! `HASH` is the last record's chain hash, so a retry with more records writes to a different name.
 
 use std::collections::BTreeSet;
 
@@ -23,11 +23,11 @@ use reeve_storage::store::{Store, StoreError};
 
 pub const CHECKPOINTS: &str = "audit/checkpoints";
 pub const RECORDS: &str = "audit/registry";
-/// Requests under way at once.
+/// The number of concurrent requests to a store.
 pub(crate) const PARALLEL: usize = 16;
-/// Reeve writes none so large. A larger one is read as empty, so that it counts as altered and cannot exhaust memory.
+/// Reeve writes no object this large. A larger one is read as empty, so it counts as altered and cannot exhaust memory.
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
-/// Names with larger numbers do not sort by them.
+/// Larger numbers have more digits, so their names would not sort in order.
 const NUMBER_MAX: u64 = 999_999_999_999;
 /// The latest time that fits in a part's name.
 const TIME_MAX: Stamp = Stamp(9_999_999_999_999);
@@ -67,7 +67,8 @@ pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
     audit_segment::check(&segment, None).map_err(|error| error.to_string())
 }
 
-/// Whether the registry files this part under this name. It files one that its member may not report on under the server.
+/// Whether the registry could have stored this part under this name. A name without a tenant fits any part, because a
+/// part about a tenant that the member may not report on is stored as the server's.
 pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
     let last = stamp(part.last_time).min(TIME_MAX);
     (name.first, name.last) == (stamp(part.first_time).min(last), last)

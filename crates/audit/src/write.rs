@@ -1,7 +1,7 @@
 //! Copies the registry's new records to the store, and then writes the checkpoint that covers them.
 //!
-//! The store decides where to resume, not State: another leader may have written a checkpoint and failed to record it,
-//! and a restored registry has forgotten its last ones.
+//! The point to resume from is read from the store, not from State. Another leader may have written a checkpoint and
+//! failed to record it, and a restored registry has forgotten its latest checkpoints.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::objects::{self, PARALLEL};
 
 /// Records in one object.
 const RECORDS_MAX: u64 = 1_000;
-/// Bounds the work after the retention was shortened. Later checkpoints do the rest.
+/// The most checkpoints that expire in one step. It bounds the work after the retention was shortened.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
-/// Reads a shard's records from a sequence on, at most so many. It may block.
+/// Reads up to a given number of a shard's records, starting at a sequence. It may block.
 pub type Archive = Arc<dyn Fn(&str, u64, usize) -> Result<Vec<Record>, String> + Send + Sync>;
 
 /// Writes one checkpoint.
@@ -30,7 +30,7 @@ pub struct Writer<'a> {
     store: &'a Store,
     signer: &'a Signer,
     numbers: BTreeSet<u64>,
-    /// The number and the hash of the newest object, whoever wrote it.
+    /// The number and the hash of the newest checkpoint object, whether or not it is valid.
     newest: (u64, Hash),
     /// The newest checkpoint with this key's signature. The store holds its records.
     base: Checkpoint,
@@ -164,7 +164,7 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Copies the records after `stored`, or all of them if a restore has taken the shard another way.
+    /// Copies the records after `stored`. If a restore has forked the shard, copies all of them.
     async fn copy(&self, shard: Arc<str>, stored: Head, head: Head) -> Result<(), StoreError> {
         let mut at = if stored.sequence < head.sequence { stored } else { Head::default() };
         while at.sequence < head.sequence {

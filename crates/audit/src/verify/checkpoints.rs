@@ -15,7 +15,7 @@ use crate::objects::{self, PARALLEL};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// What the checkpoints say. Each head comes with the number of the checkpoint in which it changed.
+/// The heads that the checkpoints sign. Each comes with the number of the checkpoint in which it changed.
 #[derive(Default)]
 pub(super) struct History {
     pub shards: BTreeMap<String, Vec<(u64, Head)>>,
@@ -23,7 +23,7 @@ pub(super) struct History {
     pub expiry: Expiry,
     /// The checkpoints that have a new cluster id.
     pub restores: BTreeSet<u64>,
-    /// Never decreasing, so that a backdated checkpoint cannot excuse an early expiry.
+    /// Each checkpoint's time, made non-decreasing so that a backdated checkpoint cannot justify an early expiry.
     times: BTreeMap<u64, u64>,
 }
 
@@ -110,7 +110,7 @@ impl History {
         for shard in checkpoint.shards.keys() {
             self.shards.entry(shard.clone()).or_default();
         }
-        // A shard that is no longer listed is back at its start.
+        // A shard that is no longer listed counts as empty again.
         for (shard, heads) in &mut self.shards {
             let head = Head::from(checkpoint.shards.get(shard).copied().unwrap_or_default());
             if heads.last().is_none_or(|(_, before)| *before != head) {
@@ -125,7 +125,8 @@ impl History {
         }
     }
 
-    /// Whoever controls the registry can shorten the retention, so the auditor's own figure counts.
+    /// Checks the expiry against the auditor's own retention, because an attacker in the registry could shorten the
+    /// signed one.
     fn check_expiry(&self, trust: &Trust, now: Stamp, report: &mut Report) {
         let through = self.expiry.held.values().copied().fold(self.expiry.through, u64::max);
         if through == 0 {

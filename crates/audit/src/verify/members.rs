@@ -73,12 +73,12 @@ pub(super) async fn verify(
     Ok(())
 }
 
-/// One member's signed heads. Segments are counted by their entries.
+/// One member's signed heads. Segments are identified by their entry numbers.
 struct Chain<'a> {
     member: &'a str,
-    /// By entry, each with its checkpoint.
+    /// The signed heads by entry number, each with the number of its checkpoint.
     heads: BTreeMap<u64, Vec<(u64, &'a MemberHead)>>,
-    /// The first checkpoint that covers the entries up to each key.
+    /// Maps an entry number to the first checkpoint that covers all entries up to it.
     covered: BTreeMap<u64, u64>,
     /// The last entry that may have expired, and the last that is signed.
     expired: u64,
@@ -194,7 +194,7 @@ impl<'a> Chain<'a> {
             for (name, copy, bytes) in copies {
                 let part = objects::parse_segment(&bytes);
                 let is_intact = part.is_ok_and(|part| part.hash == hash && part.records.contains_key(tenant));
-                // A search finds a part by its name.
+                // Check the name too, because a search finds a part by its name.
                 if !is_intact || !objects::is_name_of(name, summary) {
                     report.add(Kind::Altered, number, format!("{} was altered or renamed", copy.name));
                 }
@@ -204,7 +204,7 @@ impl<'a> Chain<'a> {
         Ok(Some(segment))
     }
 
-    /// `before` is `None` for the first entry, and after one that is unreadable.
+    /// Checks that a segment follows `before`, which is `None` for the first entry and after an unreadable one.
     fn check_link(&self, entry: u64, segment: &Checked, before: Option<&Head>, report: &mut Report) {
         let (member, starts) = (self.member, segment.header.sequence == 1);
         match before {

@@ -14,18 +14,18 @@ use serde::Serialize;
 use crate::checkpoint::{Hex, Signed};
 use crate::objects;
 
-/// What the auditor knows from elsewhere.
+/// What the auditor knows independently of the store.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
-    /// The keys that may have signed checkpoints. Empty: not checked.
+    /// The keys that may have signed checkpoints. If empty, any key is accepted.
     pub keys: Vec<Hex>,
     /// The auditor's own copy of an earlier checkpoint.
     pub checkpoint: Option<Signed>,
     /// The checkpoints whose forks and gaps have been explained.
     pub accepted: BTreeSet<u64>,
-    /// No younger record may have expired.
+    /// Records younger than this must not have expired.
     pub retention_days: u32,
-    /// Only these members' records are verified, since the others' stores are not given. `None`: all.
+    /// The members whose records are verified, for when the others' stores are not given. `None` means all.
     pub members: Option<BTreeSet<String>>,
 }
 
@@ -47,7 +47,7 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-/// Something that is wrong.
+/// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     pub kind: Kind,
@@ -80,7 +80,7 @@ impl Trust {
         self.keys.is_empty() || self.keys.contains(&key)
     }
 
-    /// What cannot be checked for lack of a key or a checkpoint.
+    /// Describes what cannot be checked because the auditor gave no key or no checkpoint.
     pub fn not_checked(&self) -> Vec<String> {
         let key = self.keys.is_empty().then(|| "that the fleet's key signed it (no --public-key)".to_owned());
         let history = match &self.checkpoint {
@@ -102,13 +102,14 @@ impl Report {
     }
 }
 
-/// Reads several stores as one, for a fleet that has regional stores or has changed its own. An error means that reading failed.
+/// Verifies several stores as one, for a fleet that has regional stores or has changed its store. An error means that
+/// reading failed; findings are in the report.
 pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Report, StoreError> {
     let mut report = Report { not_checked: trust.not_checked(), ..Report::default() };
     let history = checkpoints::verify(stores, trust, now, &mut report).await?;
     shards::verify(stores, &history, &mut report).await?;
     members::verify(stores, &history, trust, &mut report).await?;
-    // A folder that was unmounted meanwhile seems to lack everything.
+    // If a folder was unmounted meanwhile, report that as an error instead of as missing objects.
     for store in stores {
         store.check_in_place().await?;
     }
@@ -128,13 +129,13 @@ struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// `None` if it was removed after it was listed. It then counts as never listed, so that the finding is the same.
+    /// `None` if the object was removed after it was listed. Callers treat it as if it had never been listed.
     async fn read(&self) -> Result<Option<Bytes>, StoreError> {
         objects::read(self.store, &self.name).await
     }
 }
 
-/// The objects below a folder, by name. Of two with one name, that in the later store counts.
+/// The objects below a folder, sorted by name. If two stores have the same name, the later store wins.
 async fn list<'a>(stores: &'a [Store], folder: &str) -> Result<Vec<Object<'a>>, StoreError> {
     let mut found = BTreeMap::new();
     for store in stores {

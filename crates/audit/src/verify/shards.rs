@@ -12,7 +12,7 @@ use super::{Kind, Object, Report, list};
 use crate::line::Line;
 use crate::objects::{self, PARALLEL};
 
-/// A record, under its chain hash.
+/// A record's link to its predecessor. It is looked up by the record's chain hash.
 struct Link {
     before: Head,
     is_signed: bool,
@@ -78,7 +78,7 @@ fn head_before(record: &Record) -> Head {
     Head { sequence: record.sequence.saturating_sub(1), chain: record.previous }
 }
 
-/// Walks back from each head until it meets an earlier one. Unless that is the last, the shard has forked.
+/// Walks back from each signed head to an earlier signed head. If that is not the previous one, the shard has forked.
 fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, report: &mut Report) {
     let (mut signed, mut last) = (HashSet::from([Hash::default()]), Head::default());
     for &(number, head) in history.shards.get(shard).into_iter().flatten() {
@@ -109,7 +109,7 @@ fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, repor
     }
 }
 
-/// The signed head that it meets, or the sequence of the record that is missing.
+/// Returns the first signed head that the walk reaches, or the sequence of the record that is missing.
 fn walk_back(mut at: Head, signed: &HashSet<Hash>, links: &mut HashMap<Hash, Link>) -> Result<Head, u64> {
     while !signed.contains(&at.chain) {
         let link = links.get_mut(&at.chain);

@@ -30,14 +30,14 @@ async fn records_expire_after_six_years_unless_they_are_held() {
 
     registry.held.insert(TenantId::parse(A).unwrap());
     registry.now = registry.now.plus_millis(1);
-    // The first day of the other tenant: one object of records, and two parts.
+    // Only the other tenant's first day expires: one object of records, and two parts.
     assert_eq!(expire(&mut registry, &[]).await, 3);
     assert_eq!((registry.files(&[A]).len(), registry.files(&[B]).len()), (6, 3));
     let report = registry.verify(&trust).await;
     assert_eq!((kinds(&report), report.records, report.database_records), (Vec::new(), 10, 10));
     assert!(report.notes[0].contains("up to checkpoint 1"));
 
-    // An expiry is no excuse for a held record, or for a younger one.
+    // Held records and younger records must still be present.
     for file in [["registry/", A], ["postgres/", A], ["registry/", B], ["postgres/", B], ["members/", ""]] {
         let file = registry.files(&file).remove(0);
         let content = fs::read(&file).unwrap();

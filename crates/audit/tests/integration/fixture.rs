@@ -70,7 +70,7 @@ impl Registry {
         }
     }
 
-    /// Two records in each shard, two segments, and their checkpoint. A day passes.
+    /// Writes two records in each shard, two segments and their checkpoint, then advances the clock by a day.
     pub async fn day(&mut self, actor: &str) -> Signed {
         for _ in 0..2 {
             for shard in ["fleet", A, B] {

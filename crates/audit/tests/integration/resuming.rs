@@ -65,7 +65,7 @@ async fn a_checkpoint_that_was_removed_or_planted_stays_visible() {
 }
 
 #[tokio::test]
-async fn a_restore_is_reported_as_a_fork_and_the_fleet_goes_on() {
+async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
     // A backup from before the first checkpoint has no key.
     for has_key in [true, false] {
         let mut lost = Registry::new();

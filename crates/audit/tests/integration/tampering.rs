@@ -9,7 +9,7 @@ use reeve_audit::verify::{self, Kind, Trust};
 
 use crate::fixture::{A, Registry, kinds};
 
-/// Also returns the checkpoints.
+/// A registry after three days of records, and its checkpoints.
 async fn three_days(actor: &str, seed: u8) -> (Registry, Vec<Signed>) {
     let (mut registry, mut checkpoints) = (Registry::new(), Vec::new());
     registry.seed = seed;
@@ -20,7 +20,7 @@ async fn three_days(actor: &str, seed: u8) -> (Registry, Vec<Signed>) {
 }
 
 #[tokio::test]
-async fn an_untouched_store_verifies_and_says_what_was_not_checked() {
+async fn an_untouched_store_verifies_and_reports_what_was_not_checked() {
     let (mut registry, checkpoints) = three_days("ann", 1).await;
     let report = registry.verify(&registry.trust(Some(&checkpoints[1]))).await;
     assert_eq!(kinds(&report), []);
@@ -97,7 +97,7 @@ async fn an_object_that_is_removed_during_a_verification_is_missing_and_not_alte
             let Some(report) = interrupted(registry.verify(&trust), at, remove).await else {
                 break;
             };
-            // It may have been read already.
+            // The object may have been read before it was removed.
             if !report.problems.is_empty() {
                 assert_eq!(report.problems, expected.problems);
             }
@@ -126,7 +126,7 @@ async fn a_store_that_is_unmounted_during_a_verification_is_not_called_damaged()
 }
 
 #[tokio::test]
-async fn a_removed_shard_member_or_end_is_named() {
+async fn a_removed_shard_member_part_or_checkpoint_is_named() {
     for (texts, kind, detail) in [
         (&["registry/", A][..], Kind::Missing, "shard t_00000000000a lacks record 2"),
         (&["members/"], Kind::Missing, "lacks segments 1 to 6 of member vn-1"),
@@ -148,7 +148,7 @@ async fn a_history_that_was_written_and_signed_again_is_found() {
     let (other_key, _) = three_days("bob", 2).await;
     assert_eq!(kinds(&other_key.verify(&honest.trust(None)).await), [Kind::UnknownKey]);
 
-    // Whoever controls the registry has its key. Only the auditor's own checkpoint helps then.
+    // An attacker in the registry has its key. Only the auditor's own checkpoint reveals the rewrite then.
     let (same_key, _) = three_days("bob", 1).await;
     assert_eq!(kinds(&same_key.verify(&honest.trust(None)).await), []);
     assert_eq!(kinds(&same_key.verify(&honest.trust(checkpoints.first())).await), [Kind::Rewritten]);

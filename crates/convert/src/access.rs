@@ -6,7 +6,6 @@ use reeve_domain::access::role::{Role, Scope};
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// A role as the wire writes it.
 pub fn role(role: Role) -> v1::Role {
     match role {
         Role::Node => v1::Role::Node,
@@ -18,7 +17,7 @@ pub fn role(role: Role) -> v1::Role {
     }
 }
 
-/// Reads a role; it must be said.
+/// Reads a role, which is required.
 pub fn role_from_wire(wire: v1::Role) -> Result<Role, BadField> {
     Ok(match wire {
         v1::Role::Node => Role::Node,
@@ -36,7 +35,6 @@ pub fn role_from_wire(wire: v1::Role) -> Result<Role, BadField> {
     })
 }
 
-/// A principal as the wire writes it.
 pub fn principal(state: &reeve_domain::State, from: &Principal) -> v1::Principal {
     let profile = state.identities.profiles.get(&from.id).cloned().unwrap_or_default();
     let tenant_ids = match &from.scope {

@@ -17,11 +17,11 @@ use crate::text::plain;
 use crate::{BadField, endpoint, line, step_input, time};
 use reeve_proto::v1;
 
-/// Addresses of one PostgreSQL.
+/// The most endpoints of one PostgreSQL server.
 const ENDPOINTS_MAX: usize = 16;
 const HOST_BYTES_MAX: usize = 253;
 const NETWORK_BYTES_MAX: usize = 63;
-/// The longest word about a PostgreSQL.
+/// The maximum length of a short fact, such as PostgreSQL's version.
 const FACT_BYTES_MAX: usize = 64;
 const UNUSABLE_MAX: usize = 16;
 const FOLDERS_MAX: usize = 1_000;
@@ -29,7 +29,7 @@ const WHY_CHARS_MAX: usize = 300;
 const STEPS_MAX: usize = 256;
 const NOTE_CHARS_MAX: usize = 200;
 
-/// Names one try at one step.
+/// The key of one attempt at one step.
 pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Direction) -> v1::StepKey {
     let direction = match direction {
         Direction::Forward => v1::step_key::Direction::Forward,
@@ -38,7 +38,7 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
     v1::StepKey { operation_id: operation.to_string(), step, attempt, direction: direction as i32 }
 }
 
-/// An order as the wire writes it. Of a deleted tenant, whose backups expire, it holds only the id.
+/// Converts an order. For a deleted tenant, whose backups are expiring, the spec holds only the id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
@@ -59,7 +59,7 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
     }
 }
 
-/// What an agent must know of a tenant as it is to be.
+/// The tenant's spec with the operation's desired change applied.
 fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&DesiredChange>) -> v1::TenantSpec {
     let mut spec = spec(state, tenant);
     if let Some(DesiredChange::Allowlist(list)) = wanted {
@@ -109,7 +109,7 @@ pub(super) fn key_from_wire(
     Ok((key, operation, direction))
 }
 
-/// Reads the progress in a heartbeat, and skips an entry that names no attempt.
+/// Reads the progress in a heartbeat, and skips entries without a valid key.
 pub fn progress_from_wire(wire: &[v1::StepProgress]) -> Vec<Progress> {
     let short = |text: &str| plain(&text.chars().take(NOTE_CHARS_MAX).collect::<String>());
     let read = |one: &v1::StepProgress| {
@@ -158,7 +158,6 @@ pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
     })
 }
 
-/// Facts as the wire writes them.
 pub fn facts(from: &Facts) -> v1::MemberFacts {
     let unusable = |(channel, why): (&Name, &String)| v1::UnusableChannel {
         channel: channel.to_string(),
@@ -188,13 +187,14 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
     }
 }
 
-/// Reads facts.
+/// Reads a member's facts.
 pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let endpoints = endpoints_from_wire("facts.endpoints", &wire.endpoints)?;
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // No session ends for a folder: what is no name is no tenant's channel, and a step finds what is left out here.
+    // A bad schema folder must not end the agent's session, so skip it. An invalid name cannot be a tenant's channel,
+    // and a step that uses a folder beyond the limit finds its problem itself.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
@@ -239,7 +239,7 @@ pub(super) fn endpoints_from_wire(field: &str, wire: &[v1::Endpoint]) -> Result<
     Ok(endpoints)
 }
 
-/// Services dial what is said here, and it is written into their files.
+/// Validates an endpoint strictly, because services connect to it and write it into their files.
 fn endpoint_from_wire(field: &str, wire: &v1::Endpoint) -> Result<Endpoint, BadField> {
     let bad = |name: &str, why: &str| BadField::new(format!("{field}.{name}"), why);
     let port = u16::try_from(wire.port).ok().filter(|port| *port != 0);
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_migration_named_does_nothing_to_an_operators_screen() {
+    fn control_characters_in_a_report_are_replaced() {
         let key = v1::StepKey {
             operation_id: "op_0123456789abcdef".to_owned(),
             direction: v1::step_key::Direction::Forward.into(),

@@ -7,7 +7,6 @@ use reeve_domain::{Revision, State};
 use super::time;
 use reeve_proto::v1;
 
-/// An alert as the wire writes it.
 pub fn alert(state: &State, from: &Alert) -> v1::Alert {
     let severity = match from.kind.severity() {
         Severity::Warning => v1::alert::Severity::Warning,

@@ -5,7 +5,6 @@ use reeve_domain::audit::Record;
 use crate::BadField;
 use reeve_proto::v1;
 
-/// A record as the wire writes it.
 pub fn record(from: &Record) -> v1::AuditRecord {
     v1::AuditRecord {
         shard: from.shard.clone(),
@@ -17,7 +16,7 @@ pub fn record(from: &Record) -> v1::AuditRecord {
     }
 }
 
-/// Reads a record; its hashes are 32 bytes long, right or wrong.
+/// Reads a record. Only the length of its hashes is checked, not their values.
 pub fn record_from_wire(wire: v1::AuditRecord) -> Result<Record, BadField> {
     let hash = |field: &str, bytes: &[u8]| {
         <[u8; 32]>::try_from(bytes).map_err(|_| BadField::new(field, "must have 32 bytes"))

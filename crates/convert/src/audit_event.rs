@@ -66,7 +66,7 @@ pub fn event_from_wire(wire: v1::AuditEvent) -> Event {
     }
 }
 
-/// A time that is missing or invalid is the start of 1970.
+/// A missing or invalid time is read as the Unix epoch.
 pub fn stamp(wire: Option<prost_types::Timestamp>) -> Stamp {
     let micros = wire.as_ref().and_then(time::micros).unwrap_or(0);
     Stamp(micros.unsigned_abs() / 1_000)

@@ -15,7 +15,7 @@ use reeve_domain::{BackupId, Stamp, State, TenantId};
 use crate::{BadField, time, wal_archive};
 use reeve_proto::v1;
 
-/// A store without its credentials, and what it holds.
+/// A store without its credentials, with the number and size of its backups.
 pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
     let backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     let original = state.store_copies.get(&from.name).map(|copy| &copy.of);

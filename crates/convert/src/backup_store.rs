@@ -18,7 +18,7 @@ const CHECK_ID_BYTES_MAX: usize = 64;
 const FOLDER_BYTES_MAX: usize = 128;
 const ITEMS_MAX: usize = 4_096;
 
-/// One member's part of a check.
+/// One member's result of a store check.
 pub fn verdict(member: &Name, from: Verdict) -> v1::MemberStoreCheck {
     let (state, detail) = match from {
         Verdict::Pending => (CheckState::Pending, String::new()),
@@ -41,7 +41,7 @@ pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::Store
     })
 }
 
-/// The names of backups.
+/// The references to these backups.
 pub fn backup_refs(from: &[&Backup]) -> Vec<v1::BackupRef> {
     let name = |backup: &&Backup| v1::BackupRef {
         store: backup.at.store.to_string(),

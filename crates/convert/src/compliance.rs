@@ -7,7 +7,7 @@ use super::time::timestamp;
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_compliance::{Access, Authorized, Location};
 
-/// One line.
+/// One check of the report.
 pub fn check(check: Check) -> v1::ComplianceCheck {
     let result = match check.outcome {
         Outcome::Passed => v1::compliance_check::Outcome::Passed,

@@ -6,7 +6,6 @@ use reeve_domain::{State, Tenant};
 use crate::time;
 use reeve_proto::v1;
 
-/// A tenant's credential as the wire writes it.
 pub fn credential(state: &State, tenant: &Tenant, with_clients: bool) -> v1::Credential {
     let version = tenant.credential.version;
     let holders = state.holders.get(&tenant.id).map(Vec::as_slice).unwrap_or_default();

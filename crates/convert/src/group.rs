@@ -8,12 +8,10 @@ use reeve_domain::{Stamp, State};
 use crate::time;
 use reeve_proto::v1;
 
-/// A region as the wire writes it.
 pub fn region(region: &Region) -> v1::Region {
     v1::Region { name: region.name.to_string(), display_name: region.display_name.clone() }
 }
 
-/// An endpoint as the wire writes it.
 pub fn endpoint(endpoint: &Endpoint) -> v1::Endpoint {
     v1::Endpoint {
         network: endpoint.network.clone(),
@@ -22,7 +20,7 @@ pub fn endpoint(endpoint: &Endpoint) -> v1::Endpoint {
     }
 }
 
-/// A member's state; a fenced group's members are fenced whatever they say.
+/// A member's state. All members of a fenced group are fenced, whatever they report.
 fn member_state(group: &Group, member: &Member, is_current: bool) -> v1::member::State {
     match member.status {
         _ if group.fenced => v1::member::State::Fenced,
@@ -48,7 +46,7 @@ fn feature(row: FeatureSupport) -> v1::FeatureSupport {
     }
 }
 
-/// A group with what has been seen of its members.
+/// A group, with its members' liveness.
 pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp) -> v1::Group {
     let members = group.members.iter().map(|member| {
         let seen = liveness.agents.get(&member.name);

@@ -70,7 +70,6 @@ pub fn config_update_from_wire(
     Ok(Update { group, set, unset, reason })
 }
 
-/// A member's status as the wire writes it.
 pub fn config_status(from: &Status) -> v1::ConfigStatus {
     let settings = from.settings.iter().map(|(name, setting)| {
         let state = match setting.state {

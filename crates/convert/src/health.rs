@@ -10,10 +10,10 @@ use crate::text::plain;
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// Tenants of one message of an agent.
+/// The most tenants in one message from an agent.
 pub const TENANTS_MAX: usize = 1_000;
 
-/// Why services would not come in, as the wire writes it.
+/// Why services cannot connect to a tenant.
 pub fn not_ready(from: &Unready) -> v1::NotReady {
     v1::NotReady {
         cause: cause(from.cause) as i32,
@@ -22,7 +22,6 @@ pub fn not_ready(from: &Unready) -> v1::NotReady {
     }
 }
 
-/// A cause as the wire writes it.
 pub fn cause(from: Cause) -> v1::not_ready::Cause {
     match from {
         Cause::Unreachable => v1::not_ready::Cause::Unreachable,
@@ -33,7 +32,7 @@ pub fn cause(from: Cause) -> v1::not_ready::Cause {
     }
 }
 
-/// A cause as it was written; unset is none.
+/// Reads a cause. `None` if it is unset or unknown.
 fn cause_from_wire(wire: i32) -> Option<Cause> {
     match v1::not_ready::Cause::try_from(wire).ok()? {
         v1::not_ready::Cause::Unreachable => Some(Cause::Unreachable),
@@ -45,21 +44,21 @@ fn cause_from_wire(wire: i32) -> Option<Cause> {
     }
 }
 
-/// What an agent says of one tenant.
+/// An agent's health report for one tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantHealthReport {
     pub tenant: TenantId,
-    /// What its tries came to; none: there was none.
+    /// The outcome of the login probe, or `None` if none has run.
     pub tried: Option<ProbeOutcome>,
-    /// Since the last try.
+    /// The time since the last login probe.
     pub tried_ago: Option<Duration>,
-    /// Since the isolation audit last looked into its database.
+    /// The time since the last isolation check of its database.
     pub audited_ago: Option<Duration>,
-    /// Without the times that only who hears it knows.
+    /// The measurements, without the timestamps that the receiver fills in from its own clock.
     pub vitals: DatabaseMeasurements,
 }
 
-/// Reads an agent's word on its tenants.
+/// Reads an agent's health reports.
 pub fn health_reports_from_wire(
     wire: v1::session_request::Health,
 ) -> Result<Vec<TenantHealthReport>, BadField> {
@@ -113,7 +112,6 @@ fn stats_from_wire(wire: v1::DatabaseVitals) -> DatabaseMeasurements {
     }
 }
 
-/// What was measured, as the wire writes it.
 pub fn vitals(from: &DatabaseMeasurements) -> v1::DatabaseVitals {
     v1::DatabaseVitals {
         tried_took: from.tried_ms.map(|ms| time::duration(Duration::from_millis(ms))),
@@ -129,7 +127,6 @@ pub fn vitals(from: &DatabaseMeasurements) -> v1::DatabaseVitals {
     }
 }
 
-/// A grade as the wire writes it.
 pub fn grade(from: Grade) -> v1::Grade {
     match from {
         Grade::Good => v1::Grade::Good,
@@ -139,7 +136,6 @@ pub fn grade(from: Grade) -> v1::Grade {
     }
 }
 
-/// A condition as the wire writes it.
 pub fn condition(from: Condition) -> v1::Condition {
     v1::Condition { name: from.name.to_owned(), grade: grade(from.grade) as i32, told: from.message }
 }
@@ -149,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_tenant_is_not_ready_changes_no_screen() {
+    fn control_characters_in_a_not_ready_detail_are_replaced() {
         let not_ready = v1::NotReady {
             cause: v1::not_ready::Cause::Schema.into(),
             detail: "at relation \u{1b}[2J".to_owned(),

@@ -8,7 +8,7 @@ use super::time;
 use reeve_proto::v1;
 
 pub fn point(point: &Point) -> v1::LoadPoint {
-    // Without the digits that the conversion from f32 adds.
+    // Round off the spurious digits that the conversion from f32 adds.
     let rounded = |value: f32| (f64::from(value) * 10_000.0).round() / 10_000.0;
     let figure =
         |figure: Figure| Some(v1::LoadFigure { mean: rounded(figure.mean), peak: rounded(figure.peak) });
@@ -24,7 +24,7 @@ pub fn point(point: &Point) -> v1::LoadPoint {
     }
 }
 
-/// The points of 24 hours at most. Those with a missing or impossible value are left out.
+/// Reads at most 24 hours of points. Those with a missing or impossible value are left out.
 pub fn points_from_wire(wire: &[v1::LoadPoint], has_primary: bool) -> Vec<Point> {
     let points = wire.iter().take(INTERVALS as usize);
     points.filter_map(|wire| point_from_wire(wire, has_primary)).collect()

@@ -9,7 +9,7 @@ use crate::text::plain;
 use crate::time;
 use reeve_proto::v1::{self, database_integrity};
 
-/// Reads an agent's report, which arrived at `now`. Databases with other names than Reeve's are left out.
+/// Reads an agent's report, which arrived at `now`. Databases that Reeve does not manage are left out.
 pub fn report_from_wire(wire: &v1::IntegrityReport, now: Stamp) -> Report {
     let known = wire.databases.iter();
     let known = known.filter(|(name, _)| *name == SERVER || TenantId::parse(name).is_ok());
@@ -37,7 +37,7 @@ fn detail(text: &str) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The result for a tenant's database on a member, or without a tenant for the server's other data.
+/// The result for a tenant's database on a member. Without a tenant, the result for the server's other data.
 pub fn database(
     state: &State,
     group: &Group,
@@ -48,10 +48,11 @@ pub fn database(
     let name = tenant.map_or(SERVER, |tenant| tenant.id.as_str());
     let check = report.and_then(|report| report.get(name));
     let damage = integrity::damage(state, &member.name, name);
-    // A report is ahead of State for a moment.
+    // A report may show damage that State has not recorded yet.
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
-    // The caller would otherwise take the old damage for the result of the check that has just ended it.
+    // If a check has just found the damage gone, show it as pending until State agrees. The caller would otherwise take
+    // the old damage for that check's result.
     let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {

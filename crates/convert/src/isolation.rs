@@ -12,7 +12,6 @@ use crate::text::plain;
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// A finding as the wire writes it.
 pub fn finding(state: &State, from: &Finding) -> v1::Finding {
     let severity = match from.rule.severity() {
         isolation::Severity::Warning => v1::finding::Severity::Warning,
@@ -56,7 +55,7 @@ pub fn audited(
     }
 }
 
-/// What a round found, as the wire writes it.
+/// Converts a finding of an agent's isolation check.
 pub fn found(from: &ObservedFinding) -> v1::FoundFinding {
     v1::FoundFinding {
         rule: from.rule.code().to_owned(),
@@ -66,7 +65,7 @@ pub fn found(from: &ObservedFinding) -> v1::FoundFinding {
     }
 }
 
-/// Reads what a round found.
+/// Reads the findings of an agent's isolation check.
 pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFinding>, BadField> {
     if wire.len() > OPEN_MAX {
         return Err(BadField::new(
@@ -90,7 +89,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
     read.collect()
 }
 
-/// How far a round looked, as the wire writes it.
+/// Converts what an isolation check covered.
 pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     let ids = |all: &BTreeSet<TenantId>| all.iter().map(ToString::to_string).collect();
     v1::session_request::Scope {
@@ -101,7 +100,7 @@ pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     }
 }
 
-/// Reads how far a round looked; unset: at everything but databases and doors.
+/// Reads what an isolation check covered. Unset means everything except checks inside databases and login probes.
 pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<CheckCoverage, BadField> {
     let wire = wire.unwrap_or_default();
     let read = |field: &str, all: Vec<String>| -> Result<BTreeSet<TenantId>, BadField> {
@@ -124,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_a_tenant_gave_changes_no_screen() {
+    fn control_characters_in_a_finding_are_replaced() {
         let reported = v1::FoundFinding {
             rule: "F13".to_owned(),
             subject: "function \u{202e}x".to_owned(),

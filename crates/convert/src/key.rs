@@ -1,10 +1,10 @@
-//! What the proof in a change of keys is bound to.
+//! Builds the subject that the proof for a change of keys is bound to.
 
 use reeve_domain::digest;
 
 use reeve_proto::v1;
 
-/// For a new provider: its settings in the order of their field numbers, each on a line. An empty `ca_file` has none.
+/// For a new provider: its settings in the order of their field numbers, one per line. An empty `ca_file` is omitted.
 pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
     let v1::KeyProviderSettings {
         kind,

@@ -11,7 +11,7 @@ use crate::{BadField, line, migration, time};
 use reeve_proto::v1::{self, maintenance};
 
 const TABLES_MAX: usize = 100;
-/// A quoted schema and table.
+/// Enough for a quoted schema and table name.
 const TABLE_BYTES_MAX: usize = 256;
 const CONFIRM_BYTES_MAX: usize = 64;
 /// Autovacuum's default.
@@ -132,7 +132,7 @@ pub fn run(run: &Run) -> v1::Maintenance {
     }
 }
 
-/// The tenants that need attention first.
+/// A run's tenants, starting with those that need attention.
 pub fn tenants(state: &State, run: &Run) -> Vec<v1::MaintenanceTenant> {
     let with = |outcome: Outcome, has_warning: bool| {
         let results = run.results.iter();

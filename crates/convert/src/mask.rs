@@ -14,7 +14,7 @@ use reeve_proto::v1;
 /// PostgreSQL's limit for a name.
 const NAME_BYTES_MAX: usize = 63;
 
-/// `None` if the tenant is not a copy. Its original is named only if the caller may see that.
+/// `None` if the tenant is not a copy. Its original is named only if the caller may see that tenant.
 pub fn copy(state: &State, id: &TenantId, is_visible: impl Fn(&TenantId) -> bool) -> Option<v1::TenantCopy> {
     let (copy, tenant) = (state.masks.copies.get(id)?, state.tenants.get(id)?);
     let original = Some(&copy.original).filter(|original| is_visible(original));

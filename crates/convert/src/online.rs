@@ -22,13 +22,14 @@ use reeve_proto::v1::step_order::Input;
 pub const MAX_PAUSE_MS: RangeInclusive<u64> = 100..=7 * 86_400_000;
 /// The values that a move's `transaction_wait` may have.
 pub const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
-/// Of a plan's obstacles, and of its notes.
+/// The most obstacles in a plan, and the most notes.
 const SENTENCES_MAX: usize = 32;
 const SENTENCE_CHARS_MAX: usize = 400;
 const WAITING_FOR_CHARS_MAX: usize = 200;
 const VERIFIER_BYTES_MAX: usize = 256;
 
-/// Reads the options of a move, a drain or an upgrade. `None` where an earlier cluster version can do what they ask.
+/// Reads the options of a move, a drain or an upgrade. `None` if the cluster version predates options and the request
+/// does not need them.
 pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
     let options = match wire {
         None => Options::default(),
@@ -107,8 +108,8 @@ fn options(from: Options) -> v1::MoveOptions {
     }
 }
 
-/// The status of a move, a move's plan or an import that follows. `progress` is that of its open step, from an agent
-/// that is not silent.
+/// The status of a move, of a move's plan, or of an import that follows its source. `progress` is the open step's, if
+/// its agent is reporting.
 pub fn status(
     state: &State,
     operation: &Operation,
@@ -153,7 +154,7 @@ fn plan(from: &Plan) -> v1::MovePlan {
     }
 }
 
-/// The steps that follow a source report their own progress. That of the others is derived from their bytes.
+/// Steps that follow a source report their own progress. For other steps it is derived from their byte counts.
 fn move_progress(
     operation: &Operation,
     progress: Option<&Progress>,
@@ -189,7 +190,7 @@ fn move_progress(
         .filter(|progress| progress.unit == "bytes")
         .map_or((0, 0), |progress| (progress.done, progress.total));
     if total_bytes == 0 && current == Phase::Copying {
-        // A dump's size is not known ahead. It is usually below that of its database, which has indexes.
+        // A dump's size is not known in advance. Use the database's size, which is usually larger because of indexes.
         let plan = online::of(operation).and_then(|known| known.plan.as_ref());
         total_bytes = plan.map(|plan| plan.database_bytes).filter(|bytes| *bytes > done_bytes).unwrap_or(0);
     }
@@ -271,7 +272,7 @@ pub(super) fn published_from_wire(wire: v1::ChangesPublished) -> Result<StepResu
     }
 }
 
-/// The input of a step that only online moves and imports that follow have.
+/// The input of the steps that are specific to online moves, and to imports that follow their source.
 pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
     let known = online::of(operation)?;
     let database = backup::staged_database(&operation.tenant, &operation.id);

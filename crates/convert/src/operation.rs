@@ -11,7 +11,7 @@ use reeve_domain::{Operation, State};
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// An operation as the wire writes it; `waits_for` is what the pilot says it waits for.
+/// Converts an operation. `waits_for` is the controller's description of what it is waiting for.
 pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
     let kind = match from.kind {
         Kind::Onboard => v1::operation::Kind::Onboard,
@@ -68,7 +68,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
     }
 }
 
-/// What these steps have warned of, each once.
+/// The distinct warnings of these steps.
 pub(super) fn warnings<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let lines = steps.into_iter().flat_map(|step| &step.proof);
@@ -122,7 +122,7 @@ fn priority(priority: Priority) -> v1::operation::Priority {
     }
 }
 
-/// Reads how an operation is to take its turn.
+/// Reads an operation's scheduling options.
 pub fn scheduling_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions, BadField> {
     let Some(wire) = wire else {
         return Ok(SchedulingOptions::default());
@@ -143,12 +143,11 @@ pub fn scheduling_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions
     Ok(SchedulingOptions { queue, priority })
 }
 
-/// The limits, as they are.
 pub fn operation_limits(from: Limits) -> v1::OperationLimits {
     v1::OperationLimits { per_server: from.per_server, per_region: from.per_region }
 }
 
-/// Reads the limits that shall be.
+/// Reads and validates new limits.
 pub fn wanted_limits_from_wire(wire: v1::OperationLimits) -> Result<Limits, BadField> {
     for (field, got, may_be) in [
         ("limits.per_server", wire.per_server, Limits::PER_SERVER),
@@ -162,12 +161,12 @@ pub fn wanted_limits_from_wire(wire: v1::OperationLimits) -> Result<Limits, BadF
     Ok(operation_limits_from_wire(wire))
 }
 
-/// Limits as somebody has read them.
+/// Converts limits without validating them.
 pub fn operation_limits_from_wire(wire: v1::OperationLimits) -> Limits {
     Limits { per_server: wire.per_server, per_region: wire.per_region }
 }
 
-/// Reads a state to filter by; unset is none.
+/// Reads a state to filter by. `None` if it is unset.
 pub fn operation_status_from_wire(wire: v1::operation::State) -> Option<Status> {
     match wire {
         v1::operation::State::Running => Some(Status::Running),

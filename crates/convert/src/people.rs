@@ -1,4 +1,4 @@
-//! Shows principals' ids with the names of their people.
+//! Labels principals' ids with people's names.
 
 use std::collections::HashMap;
 
@@ -31,7 +31,8 @@ impl People {
         (!page_token.is_empty()).then(|| v1::ListPeopleRequest { page_token, ..People::first_page() })
     }
 
-    /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The id stays, because people may choose their names.
+    /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The id is kept, because people can choose their
+    /// names.
     pub fn label(&self, id: &str) -> Option<String> {
         let id = short_id(id);
         self.0.get(id).map(|profile| format!("{profile} ({id})"))

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_a_reason_of_its_own_code() {
+    fn refusals_have_the_expected_code_and_reason() {
         let refusals = [
             (Refusal::TokenUsed, Code::Unauthenticated),
             (Refusal::DiskFull("1".into()), Code::ResourceExhausted),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_to_do_next_is_said_at_the_door_and_not_in_state() {
+    fn the_next_step_is_added_by_the_api_and_not_stored_in_state() {
         let missing = Refusal::TenantNotFound("nobody".into());
         assert_eq!(missing.to_string(), "no tenant nobody");
         let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";

@@ -8,7 +8,6 @@ use reeve_domain::tenant::resolve::Trust;
 use crate::{claim, endpoint, not_ready, settings};
 use reeve_proto::v1;
 
-/// A tenant's state as the wire writes it.
 pub fn state(status: Status) -> v1::tenant::State {
     match status {
         Status::Provisioning => v1::tenant::State::Provisioning,
@@ -19,7 +18,8 @@ pub fn state(status: Status) -> v1::tenant::State {
     }
 }
 
-/// A resolution as one network sees it. `server_ca_pem` is that of its [`Trust`], or empty for a caller that has it.
+/// A resolution with one network's endpoints. `server_ca_pem` is the CA of its [`Trust`], or empty if the caller has
+/// it.
 pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
     let replicas = from.replicas.as_deref();
     let in_network = |all: &[Endpoint]| all.iter().filter(|e| e.is_in(network)).map(endpoint).collect();

@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 255;
 const ROLE_BYTES_MAX: usize = 63;
 const PATH_BYTES_MAX: usize = 1024;
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Agents named in a summary.
+/// The most agents that a summary names.
 const AGENTS_MAX: usize = 16;
 
 /// A pushed channel with its list of files.

@@ -23,7 +23,7 @@ pub(super) fn to_wire(from: &Software) -> MemberSoftware {
     }
 }
 
-/// Cuts what is too long, so that no agent's session ends for it.
+/// Truncates values that are too long instead of failing, so that they do not end the agent's session.
 pub(super) fn from_wire(wire: &MemberSoftware) -> Software {
     let cut = |text: &str, chars_max: usize| plain(text).chars().take(chars_max).collect::<String>();
     let extension =

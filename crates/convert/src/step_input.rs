@@ -191,7 +191,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
     }))
 }
 
-/// For the steps that put a backup in place on one group, and retire the database on another.
+/// The input of the steps that put a backup in place on one group, and retire the database on another.
 fn arrival_input(
     operation: &Operation,
     source: &BackupRef,

@@ -14,7 +14,6 @@ use crate::{
 };
 use reeve_proto::v1;
 
-/// A tenant as the wire writes it.
 pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
     let group = state.groups.get(&from.placement.group);
     let access_mode = match from.access_mode {
@@ -77,7 +76,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
     }
 }
 
-/// The settings of a tenant's database as the wire writes them.
+/// The settings of a tenant's database.
 pub(super) fn database_settings(state: &State, id: &reeve_domain::TenantId) -> HashMap<String, String> {
     let settings = state.database_settings.get(id);
     settings.cloned().into_iter().flatten().collect()
@@ -95,7 +94,6 @@ fn database_settings_from_wire(import: Option<&v1::Import>) -> Result<DatabaseSe
     Ok(settings)
 }
 
-/// A class as the wire writes it.
 pub(super) fn class(class: Class) -> v1::tenant::Class {
     match class {
         Class::Shared => v1::tenant::Class::Shared,
@@ -112,7 +110,7 @@ pub fn class_from_wire(wire: i32) -> Result<Class, BadField> {
     }
 }
 
-/// Reads a state to filter by; unset, and states that no live tenant has, are none.
+/// Reads a state to filter by. `None` if it is unset or `Deleted`.
 pub fn status_from_wire(wire: v1::tenant::State) -> Option<Status> {
     match wire {
         v1::tenant::State::Provisioning => Some(Status::Provisioning),
@@ -124,12 +122,12 @@ pub fn status_from_wire(wire: v1::tenant::State) -> Option<Status> {
     }
 }
 
-/// What a caller wants of a new tenant, in words that are right.
+/// A validated request to create a tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTenantSpec {
     pub slug: Slug,
     pub display_name: String,
-    /// Home first.
+    /// The allowed regions, starting with the home region.
     pub regions: Vec<Name>,
     pub class: Class,
     pub claims: Vec<Claim>,
@@ -146,11 +144,11 @@ pub struct NewTenantSpec {
     pub database_settings: DatabaseSettings,
 }
 
-/// Connections of a tenant that does not say.
+/// The connection limit of a tenant whose request sets none.
 const CONNECTIONS_DEFAULT: u32 = 50;
-/// Regions that one tenant's data may be in.
+/// The most regions that a tenant may allow.
 const REGIONS_MAX: usize = 64;
-/// The longest name for people.
+/// The maximum length of a display name.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 200;
 
 /// Reads address ranges.
@@ -182,7 +180,7 @@ pub(super) fn regions_from_wire(policy: Option<&v1::RegionPolicy>) -> Result<Vec
     Ok(regions)
 }
 
-/// Reads what a caller wants.
+/// Reads and validates a request to create a tenant.
 pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec, BadField> {
     let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
     let regions = regions_from_wire(wire.region_policy.as_ref())?;
@@ -238,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_has_a_default() {
+    fn omitted_fields_get_defaults() {
         let wanted = wanted_from_wire(&request()).unwrap();
         assert_eq!(wanted.connections_max, 50);
         assert_eq!(wanted.display_name, "cho-ray");
@@ -266,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_go_there_and_back() {
+    fn settings_round_trip() {
         let given: BTreeMap<_, _> = [
             ("beds".to_owned(), Setting::Int(900)),
             ("teaching".to_owned(), Setting::Bool(true)),

@@ -15,7 +15,7 @@ use reeve_proto::v1;
 
 /// The paths of `UpdateTenantRequest.update_mask` that `limits_from_wire` reads.
 pub const LIMIT_PATHS: [&str; 4] = ["region_policy", "class", "limits", "quota"];
-/// Two of PostgreSQL's, and one for each store that a cluster can have.
+/// PostgreSQL's data and WAL disks, and one for each store that a cluster can have.
 const DISKS_MAX: usize = 2 + reeve_domain::backup::store::STORES_MAX;
 
 /// Adds to an update the limits that the mask names. The size of the database is left unknown.
@@ -122,7 +122,7 @@ pub fn report(from: &Report) -> v1::UsageReport {
     }
 }
 
-/// Leaves out what it cannot read, which may be from a later release.
+/// Reads a report. Unreadable items, which may be from a later release, are left out.
 pub fn report_from_wire(wire: &v1::UsageReport) -> Report {
     let database =
         |(id, load): (&String, &v1::DatabaseLoad)| Some((TenantId::parse(id).ok()?, load_from_wire(load)));
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_keeps_only_what_can_be_true() {
+    fn invalid_values_in_a_report_are_dropped_or_zeroed() {
         let disk = |purpose, size_bytes, free_bytes| Disk {
             purpose,
             size_bytes,

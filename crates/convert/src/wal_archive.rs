@@ -39,7 +39,7 @@ fn joined(mut parts: Vec<Range>) -> Vec<v1::TimeRange> {
     parts.iter().map(range).collect()
 }
 
-/// What a listing shows.
+/// The time ranges that a listing of the archive found.
 pub fn contents(from: &Contents) -> v1::WalArchiveContents {
     v1::WalArchiveContents {
         ranges: from.ranges.iter().map(range).collect(),

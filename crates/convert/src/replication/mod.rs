@@ -1,4 +1,4 @@
-//! Converts members' replication reports, the topology and admission that answer them, and operators' commands.
+//! Converts members' replication reports, the topology and admission sent in response, and operators' commands.
 
 mod policy;
 mod status;
@@ -21,14 +21,14 @@ use crate::{BadField, endpoint, time};
 use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
 
-/// More than a group has, because a primary may still list members that were just removed.
+/// More standbys than a group can have, because a primary may still list members that were just removed.
 const STANDBYS_MAX: usize = 16;
-/// More than a group has streams, because a standby may still have the slots of earlier generations.
+/// More slots than a group has streams, because a standby may still have the slots of earlier generations.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 
-/// What a report says in addition to what the planner needs.
+/// The parts of a report that the planner does not need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReportDetails {
     /// A primary's last flushed WAL, or a standby's last received.
@@ -41,13 +41,13 @@ pub struct ReportDetails {
     pub diverged: Option<v1::DivergedWal>,
     /// A primary: the standbys whose WAL it has removed.
     pub lost_slots: BTreeSet<Name>,
-    /// The last request to clone itself again that it has obeyed.
+    /// The revision of the last reinit request that the member has carried out.
     pub reinit_revision: Revision,
     /// A primary: the changes of admission up to this one are in effect.
     pub admitted_revision: Revision,
     /// A standby: the change streams' slots that it could use after a promotion.
     pub synced_slots: BTreeSet<String>,
-    /// How much WAL a member must keep to have all that the WAL archive lacks.
+    /// How much WAL a member must keep so that it has everything that is not archived yet.
     pub needed_wal_mb: u64,
 }
 
@@ -60,7 +60,7 @@ impl ReportDetails {
     }
 }
 
-/// A report as the wire writes it. The caller adds what [`ReportDetails`] holds.
+/// Converts a report. The caller adds what [`ReportDetails`] holds.
 pub fn report(from: &Report) -> v1::ReplicationReport {
     let standby = |(name, status): (&Name, &StandbyStatus)| v1::replication_report::Standby {
         name: name.to_string(),
@@ -165,13 +165,13 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
     Ok((report, details))
 }
 
-/// What the registry wants of a group, as one of its members receives it.
+/// The desired topology of a group, as one of its members receives it.
 pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::Topology {
     let members = group.members.iter().map(|member| v1::topology::Peer {
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
-    // While it has peers, a member does not start as a primary by itself.
+    // List forgotten members too, because a member that has peers does not start as a primary by itself.
     let forgotten = replication
         .forgotten_members()
         .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });
@@ -219,10 +219,10 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
 pub enum RequestedAction {
     /// The registry's leader checks or chooses the target.
     Switchover(Option<Name>),
-    /// The registry's leader knows which WAL this member reports.
+    /// The registry's leader looks up which diverged WAL this member has reported.
     DismissWal(Name),
     Other(Action),
-    /// Needs no standby and no report.
+    /// Policy changes, which need neither a standby nor a report.
     Policy(Vec<Edit>),
 }
 

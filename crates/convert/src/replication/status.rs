@@ -19,11 +19,11 @@ use reeve_proto::v1;
 #[derive(Clone, Debug, Default)]
 pub struct LeaderView {
     pub seen: Observation,
-    /// Of each report in `seen`.
+    /// The details of each report in `seen`.
     pub details: BTreeMap<Name, ReportDetails>,
     /// The end of the primary's WAL in its last report as a primary, however old that is.
     pub primary_lsn: Option<u64>,
-    /// Of each report in `seen`.
+    /// The role in each report in `seen`.
     pub roles: handover::Roles,
 }
 
@@ -135,7 +135,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
             both.map(|(end, own)| end.saturating_sub(own))
         }
     };
-    // PostgreSQL's figure stands still when the standby stops replying, and lingers once it has caught up.
+    // PostgreSQL's `replay_lag` freezes when the standby stops replying, and keeps its old value after it catches up.
     let replay_lag_ms = upstream.zip(replay_lag_bytes).map(|(status, bytes)| {
         let measured = leader.and_then(|leader| view.details.get(leader)?.replay_lags_ms.get(name));
         match bytes {
@@ -152,7 +152,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         role: report.map_or(v1::MemberRole::Unspecified, |report| role(report.role)) as i32,
         timeline: report.map_or(0, |report| report.timeline),
         streaming: upstream.is_some_and(|status| status.streaming),
-        // Only once the primary has confirmed it.
+        // A standby counts only once the primary has confirmed the new quorum.
         in_quorum: replication.quorums.iter().all(|quorum| quorum.standbys.contains(name)),
         readable: replication.readable.contains(name),
         lag_bytes,

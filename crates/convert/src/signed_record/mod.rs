@@ -20,15 +20,15 @@ use rustls::server::danger::ClientCertVerifier;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// What a node's key signs besides handshakes begins with this, so that one can never pass for the other.
+/// The prefix of the signed bytes, so that a record's signature cannot be confused with a TLS handshake's.
 const PREFIX: &[u8] = b"reeve record of an agent, format 1\0";
-/// The longest statement: all lists of a tenant at their bounds.
+/// The size of the largest statement, in which all of a tenant's lists are at their limits.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
 /// Leaf and issuing CA.
 const CHAIN_MAX: usize = 2;
 const CERTIFICATE_BYTES_MAX: usize = 8 * 1024;
 
-/// A statement as it is handed on and kept, word for word.
+/// A statement with its signature. It is passed on and stored byte for byte.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignedRecord {
@@ -39,7 +39,7 @@ pub struct SignedRecord {
     pub chain: Vec<serde_bytes::ByteBuf>,
 }
 
-/// What an agent gives out of all that it keeps.
+/// An export of all records that an agent keeps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordExport {
@@ -49,12 +49,12 @@ pub struct RecordExport {
 }
 
 impl RecordExport {
-    /// The bytes of a file.
+    /// Encodes the export for a file.
     pub fn to_bytes(&self) -> Result<Vec<u8>, Error> {
         rmp_serde::to_vec_named(self).map_err(|error| Error::Unreadable(error.to_string()))
     }
 
-    /// Reads a file, and believes nothing of it.
+    /// Decodes a file without verifying its records.
     pub fn from_bytes(bytes: &[u8]) -> Result<RecordExport, Error> {
         let export: RecordExport =
             rmp_serde::from_slice(bytes).map_err(|error| Error::Unreadable(error.to_string()))?;
@@ -65,7 +65,7 @@ impl RecordExport {
     }
 }
 
-/// Why a record is not believed.
+/// Why a record could not be signed or verified.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it cannot be read: {0}")]
@@ -94,7 +94,7 @@ pub enum Error {
     Roots(#[source] credentials::Error),
 }
 
-/// Signs what a node says.
+/// Signs a statement with a node's key.
 pub fn sign(statement: &Statement, node: &Credentials) -> Result<SignedRecord, Error> {
     let bytes = rmp_serde::to_vec_named(statement).map_err(|error| Error::Unreadable(error.to_string()))?;
     let (signature, chain) = node.sign(&[PREFIX, &bytes].concat())?;
@@ -105,7 +105,7 @@ pub fn sign(statement: &Statement, node: &Credentials) -> Result<SignedRecord, E
     })
 }
 
-/// Judges records by the roots of one cluster.
+/// Verifies records against the roots of one cluster.
 #[derive(Clone, Debug)]
 pub struct RecordVerifier {
     cluster: String,
@@ -121,7 +121,7 @@ enum Roots {
 }
 
 impl RecordVerifier {
-    /// Of a cluster's name and its roots.
+    /// Trusts these roots, for the cluster of this name.
     pub fn new(cluster: &str, roots_pem: &str) -> Result<RecordVerifier, Error> {
         Ok(RecordVerifier {
             cluster: cluster.to_owned(),
@@ -139,7 +139,7 @@ impl RecordVerifier {
         }
     }
 
-    /// Lets `open_stored` accept records up to a revision under these former roots, of which there may be none.
+    /// Lets `open_stored` accept records up to `last_revision` under these former roots. `roots_pem` may be empty.
     pub fn with_retired(mut self, roots_pem: &str, last_revision: u64) -> Result<RecordVerifier, Error> {
         if !roots_pem.is_empty() {
             self.retired = Some((chain_verifier(roots_pem).map_err(Error::Roots)?, last_revision));
@@ -147,7 +147,7 @@ impl RecordVerifier {
         Ok(self)
     }
 
-    /// The statement, and the number of the node that signed it; or why it is not believed.
+    /// Verifies a record. Returns its statement, and the id of the node that signed it.
     pub fn open(&self, signed: &SignedRecord) -> Result<(Statement, u64), Error> {
         match &self.roots {
             Roots::Fixed(roots) => self.open_under(roots.as_ref(), signed),
@@ -155,7 +155,7 @@ impl RecordVerifier {
         }
     }
 
-    /// The same for a record from a disk, which may have been signed before the root was rotated.
+    /// Like `open`, for a record from disk, which may have been signed before the root was rotated.
     pub fn open_stored(&self, signed: &SignedRecord) -> Result<(Statement, u64), Error> {
         match (self.open(signed), &self.retired) {
             (Err(Error::Chain(_)), Some((roots, last))) if read(signed)?.revision.0 <= *last => {
@@ -203,9 +203,9 @@ impl RecordVerifier {
     }
 }
 
-/// Reads a statement and believes nothing of it.
+/// Decodes a statement without verifying its signature.
 pub fn read(signed: &SignedRecord) -> Result<Statement, Error> {
-    /// What every format begins with, whatever follows.
+    /// The field that every format has.
     #[derive(Deserialize)]
     struct FormatHeader {
         format: u32,

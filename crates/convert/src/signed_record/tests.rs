@@ -68,7 +68,7 @@ fn signed(leaf: &Credentials, at: SystemTime) -> SignedRecord {
 }
 
 #[test]
-fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
+fn a_record_still_verifies_after_its_certificate_has_expired() {
     let cluster = Cluster::new("hospital");
     let year = Duration::from_secs(86_400 * 365);
     let usage = Usage::Node { hosts: vec!["localhost".into()] };
@@ -76,7 +76,7 @@ fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
     let made = signed(&cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then), then);
     let (opened, node) = verifier(&cluster).open(&made).unwrap();
     assert_eq!((opened, node), (statement(then), 3));
-    // The stamp is inside: with that leaf nothing can be said later than the leaf lived.
+    // The statement's time is signed, and must lie within the leaf's lifetime.
     for at in [now(), now() + year, then - year] {
         let leaf = cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then);
         assert!(matches!(verifier(&cluster).open(&signed(&leaf, at)), Err(Error::Chain(_))));
@@ -117,15 +117,15 @@ fn no_byte_of_a_record_can_be_changed() {
         let Ok(read) = RecordExport::from_bytes(&flipped) else {
             continue;
         };
-        // The name on the file proves nothing; everything else is the record.
+        // The export's agent name is not signed, so check only flips that changed a record.
         for record in read.records.iter().filter(|record| **record != made) {
-            assert!(verifier.open(record).is_err(), "byte {at} was flipped and nobody saw it");
+            assert!(verifier.open(record).is_err(), "byte {at} was flipped, and the record still verified");
         }
     }
 }
 
 #[test]
-fn who_is_no_node_of_this_cluster_says_nothing() {
+fn only_a_node_of_this_cluster_can_sign_a_record() {
     let cluster = Cluster::new("hospital");
     let verifier = verifier(&cluster);
     let open = |made: SignedRecord| verifier.open(&made).map(drop).unwrap_err();
@@ -148,7 +148,7 @@ fn who_is_no_node_of_this_cluster_says_nothing() {
     let made = sign(&newer, &cluster.node(1)).unwrap();
     assert!(matches!(open(made), Error::Format(_)));
 
-    // Another's chain beside one's own signature, and a signature beside another statement.
+    // A node's chain with an agent's signature, then a valid signature with another statement.
     let node = signed(&cluster.node(1), now());
     let agent = signed(&cluster.client("agent/vn-1"), now());
     let borrowed = SignedRecord { chain: node.chain.clone(), ..agent.clone() };
@@ -163,7 +163,7 @@ fn who_is_no_node_of_this_cluster_says_nothing() {
 }
 
 #[test]
-fn what_a_node_signed_is_not_believed_when_its_numbers_cannot_be() {
+fn a_signed_record_with_an_out_of_range_number_is_refused() {
     let cluster = Cluster::new("hospital");
     let node = cluster.node(1);
     let open_at = |revision: u64| {

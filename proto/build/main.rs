@@ -1,7 +1,7 @@
-//! Compiles `reeve/**/*.proto` without protoc, and lists every RPC as an enum. Messages with a
-//! secret are printed without it.
+//! Compiles `reeve/**/*.proto` without protoc. It also generates an enum of all RPCs, and `Debug` implementations that
+//! hide secrets.
 //!
-//! The enum is what policy matches on, so an RPC that nobody thought about fails the build.
+//! Authorization matches on the enum, so an RPC without a rule fails the build.
 
 mod services;
 
@@ -10,8 +10,8 @@ use std::{collections::HashMap, env, fmt::Write, fs, path::Path, path::PathBuf};
 use prost::Message;
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-/// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
-/// compile these files with: Debian 12's refuses it.
+/// The fields that hold a secret. Protobuf's own option for them, `debug_redact`, is not used because clients compile
+/// these files too, and some versions of protoc, such as Debian 12's, refuse it.
 const SECRETS: [&str; 13] = [
     "bearer_token",
     "client_key_pem",
@@ -89,7 +89,7 @@ fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProt
     messages(set).filter(|message| message.field.iter().any(is_secret))
 }
 
-/// A `Debug` for each message with a secret, which is `***` there.
+/// Generates a `Debug` for each message with a secret, which prints the secret as `***`.
 fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut impls = String::new();
     for message in with_secrets(set) {
@@ -112,7 +112,7 @@ fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     Ok(impls)
 }
 
-/// A `CanonicalRequest` for each write request, except the one that `src/canonical.rs` has.
+/// Generates a `CanonicalRequest` for each write request, except the one that `src/canonical.rs` implements.
 fn canonical(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut impls = String::new();
     for message in messages(set) {

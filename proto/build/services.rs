@@ -1,11 +1,11 @@
 //! Generates tonic's clients and servers, and replaces the bodies of their unary calls with calls of `src/unary.rs`.
 //!
-//! Names and signatures stay tonic's, because `reeve_client::grpc` exports them. If a new tonic generates other text, the
-//! build fails here.
+//! Names and signatures stay tonic's, because `reeve_client::grpc` exports them. If a new tonic generates other text,
+//! the build fails here.
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// Their calls are frequent, and save a copy of each message with tonic's own code.
+/// The services that keep tonic's own code. Their calls are frequent, and that code saves a copy of each message.
 const UNCHANGED: [&str; 2] = ["PeerService", "ResolverService"];
 
 pub struct Generator(Box<dyn ServiceGenerator>);

@@ -117,8 +117,8 @@ pub fn sign(segment: &mut AuditSegment, agent: &Credentials, now: Stamp) -> Resu
     Ok(())
 }
 
-/// Checks the signature and the parts that are present. Without `roots_pem` the signer's certificate is taken as it is,
-/// so the caller must know the segment's hash or its sender from elsewhere.
+/// Checks the signature and the parts that are present. Without `roots_pem`, the issuer of the signer's certificate is
+/// not checked, so the caller must know the segment's hash or its sender from elsewhere.
 pub fn check(segment: &AuditSegment, roots_pem: Option<&str>) -> Result<Checked, Error> {
     let header = AuditSegmentHeader::decode(segment.header.as_slice()).map_err(|_| Error::Header)?;
     if !is_well_formed(&header) {
@@ -148,7 +148,7 @@ pub fn hash(bytes: &[u8]) -> Vec<u8> {
     Sha256::digest(bytes).to_vec()
 }
 
-/// The chain id and the tenant ids become parts of objects' names.
+/// Validates a header strictly, because the chain id and the tenant ids become parts of objects' names.
 fn is_well_formed(header: &AuditSegmentHeader) -> bool {
     let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_tenant = |id: &str| id.is_empty() || TenantId::parse(id).is_ok();

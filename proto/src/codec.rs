@@ -1,7 +1,7 @@
 //! The protobuf codec of every generated client and service.
 //!
-//! It is tonic's codec with less room taken ahead. That one begins each call, on either side, with 8 KiB to read into and
-//! 8 KiB to write into: hundreds of calls in flight then push each other out of the processor's cache.
+//! It is tonic's codec with smaller initial buffers. tonic allocates 8 KiB for reading and 8 KiB for writing on each
+//! side of each call, so hundreds of concurrent calls evict each other from the CPU cache.
 
 use std::marker::PhantomData;
 
@@ -9,17 +9,18 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// Room for a usual message. It grows for a larger one; a stream that began with less would begin each later one with nothing.
+/// The initial size of a buffer, enough for a typical message. It grows for a larger one. `BytesMut` does not remember
+/// an initial capacity below 1 KiB, so with less, a stream's later messages would start from an empty buffer.
 const USUAL_BYTES: usize = 1 << 10;
-/// So much of a stream gathers before it is sent, as tonic has it.
+/// How many bytes of a stream are buffered before they are sent. This is tonic's default.
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
-/// The room that one way of a call begins with.
+/// The buffer settings for one direction of a call.
 pub fn buffers() -> BufferSettings {
     BufferSettings::new(USUAL_BYTES, GATHERED_BYTES_MAX)
 }
 
-/// Writes one kind of message, and reads another.
+/// A codec that encodes `Out` and decodes `In`.
 pub struct Protobuf<Out, In>(PhantomData<(Out, In)>);
 
 impl<Out, In> Default for Protobuf<Out, In> {

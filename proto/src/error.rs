@@ -11,13 +11,13 @@ pub use crate::v1::ErrorReason as Reason;
 /// The domain of every reason.
 pub const DOMAIN: &str = "reeve.dev";
 
-/// The word of a reason on the wire: `TENANT_NOT_FOUND`.
+/// A reason's name on the wire, such as `TENANT_NOT_FOUND`.
 pub fn reason_name(reason: Reason) -> &'static str {
     let name = reason.as_str_name();
     name.strip_prefix("ERROR_REASON_").unwrap_or(name)
 }
 
-/// Reads a reason's word.
+/// Parses a reason's name.
 pub fn reason_from_name(name: &str) -> Option<Reason> {
     Reason::from_str_name(&format!("ERROR_REASON_{name}"))
 }
@@ -81,7 +81,7 @@ pub fn code(reason: Reason) -> Code {
     }
 }
 
-/// When to come back after a refusal that says so itself in no other way. Whatever is exhausted says it always.
+/// The default retry delay of a reason. Every `RESOURCE_EXHAUSTED` reason has one.
 fn pause(reason: Reason) -> Option<Duration> {
     let exhausted = code(reason) == Code::ResourceExhausted;
     exhausted.then_some(match reason {
@@ -91,8 +91,7 @@ fn pause(reason: Reason) -> Option<Duration> {
     })
 }
 
-/// What to do after a refusal whose message says only what happened: it stands behind the message. Those who make a
-/// message with one of these reasons leave it out.
+/// The advice that is appended to the message of an error with this reason. Callers must not include it themselves.
 pub fn next_step(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::TenantNotFound => "`reeve tenant ls` lists the tenants that you can access",
@@ -119,7 +118,7 @@ fn usual_field(reason: Reason) -> Option<&'static str> {
     })
 }
 
-/// The same status, naming the field that it is about.
+/// Copies a status, and adds the name of the field that it is about.
 pub fn about(status: &Status, field: &str) -> Status {
     let ErrorDetail { reason, mut metadata, .. } = info(status);
     metadata.insert("field".to_owned(), field.to_owned());
@@ -128,17 +127,17 @@ pub fn about(status: &Status, field: &str) -> Status {
     Status::with_error_details(status.code(), status.message(), details)
 }
 
-/// A status with its reason and whatever names the thing at hand.
+/// A status with a reason, and metadata that identifies the resource concerned.
 pub fn status(reason: Reason, message: impl Into<String>, metadata: &[(&str, &str)]) -> Status {
     build_status(reason, message, pause(reason), metadata)
 }
 
-/// A field that cannot be read: what was wrong and what would be right.
+/// The status for an invalid field. `why` should explain what is wrong and what is allowed.
 pub fn field(field: &str, why: impl ToString) -> Status {
     of_field(Reason::BadField, field, &why.to_string())
 }
 
-/// A field of a change that this program does not know, by its path, which ends in its number.
+/// The status for a write request with an unknown field. `field` is a path that ends in the field's number.
 pub fn unknown_field(field: &str) -> Status {
     let why = "is a field that this node does not know, so nothing was changed; upgrade the node, or omit the field";
     of_field(Reason::UnknownField, field, why)
@@ -150,12 +149,12 @@ fn of_field(reason: Reason, field: &str, why: &str) -> Status {
     Status::with_error_details(code(reason), format!("{field}: {why}"), details)
 }
 
-/// Come back after a pause.
+/// A status that asks the client to retry after a delay.
 pub fn retry(reason: Reason, message: impl Into<String>, after: Duration) -> Status {
     retry_with(reason, message, after, &[])
 }
 
-/// Come back after a pause, with whatever names the thing at hand.
+/// Like `retry`, with metadata that identifies the resource concerned.
 pub fn retry_with(
     reason: Reason,
     message: impl Into<String>,
@@ -184,14 +183,14 @@ fn build_status(
     Status::with_error_details(code(reason), message, details)
 }
 
-/// What a status carries, as a client reads it.
+/// The details of a status, as a client reads them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorDetail {
-    /// Its reason; `Unspecified` when it is none of ours.
+    /// The reason, or `Unspecified` if the status has none of Reeve's.
     pub reason: Reason,
-    /// What names the thing at hand.
+    /// Identifies the resource or field concerned.
     pub metadata: HashMap<String, String>,
-    /// When to come back.
+    /// The delay before a retry.
     pub retry_after: Option<Duration>,
 }
 
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_field_is_named_twice_and_a_pause_is_said() {
+    fn a_bad_field_and_a_retry_delay_appear_in_the_details() {
         let status = field("slug", "holds 'A'");
         assert_eq!(info(&status).metadata["field"], "slug");
         assert_eq!(status.get_error_details().bad_request().map(|b| b.field_violations.len()), Some(1));
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_exhausted_says_when_to_come_back() {
+    fn every_resource_exhausted_reason_has_a_retry_delay() {
         let reasons = (1..1_000).map_while(|number| Reason::try_from(number).ok());
         let exhausted: Vec<_> = reasons.filter(|reason| code(*reason) == Code::ResourceExhausted).collect();
         assert!(exhausted.len() >= 4, "{exhausted:?}");

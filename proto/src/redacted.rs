@@ -19,7 +19,7 @@ mod tests {
             && name != "rotate_secret"
     }
 
-    /// Messages with such a field, and those inside of messages.
+    /// The names of the messages, including nested ones, that have a field which looks like a secret.
     fn with_secrets(messages: &[DescriptorProto]) -> Vec<&str> {
         let found = |message: &DescriptorProto| message.field.iter().any(sounds_secret);
         let here = messages.iter().filter(|message| found(message)).map(|message| message.name());
@@ -28,7 +28,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_a_secret_is_printed_without_it() {
+    fn debug_output_hides_secrets() {
         let secret = || "s3cr3t".to_owned();
         let printed = [
             format!(
@@ -87,7 +87,7 @@ mod tests {
         for text in &printed {
             assert!(text.contains("***") && !text.contains("s3cr3t"), "{text}");
         }
-        assert!(printed[0].contains("t_01_a"), "all else is there: {}", printed[0]);
+        assert!(printed[0].contains("t_01_a"), "other fields are printed: {}", printed[0]);
 
         let set = FileDescriptorSet::decode(DESCRIPTORS).unwrap();
         let found = set.file.iter().flat_map(|file| with_secrets(&file.message_type));
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(
             found.collect::<BTreeSet<_>>(),
             known.collect::<BTreeSet<_>>(),
-            "a new one is named in build.rs, and printed above"
+            "add a new secret field to SECRETS in build/main.rs, and its message to the list above"
         );
     }
 }

@@ -3,9 +3,9 @@
 //! It seldom varies, and is three quarters of a resolution's size.
 //!
 //! ```text
-//! caller: known() ─► its SHA-256 in the request ─► node: unless_known() ─► caller: complete(), from what it had named
+//! client: known() ─► SHA-256 in the request ─► node: unless_known() ─► client: complete() restores the CA
 //! ```
-//! A caller that names none, and a node that does not know of this, have the whole of it in every answer.
+//! If the client sends no hash, or the node is of an older release, every response carries the full certificate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::v1::watch_response::Event;
 #[derive(Debug, Default)]
 pub struct ServerCaCache(ArcSwapOption<HashedPem>);
 
-/// What a caller had when it asked.
+/// The CA that a client had when it sent a request.
 #[derive(Debug)]
 pub struct KnownCa(Option<Arc<HashedPem>>);
 
@@ -38,12 +38,12 @@ impl KnownCa {
 }
 
 impl ServerCaCache {
-    /// What a caller may name now.
+    /// The CA whose hash a client can send now.
     pub fn known(&self) -> KnownCa {
         KnownCa(self.0.load_full())
     }
 
-    /// What a node sends of this CA: nothing to a caller that has named it.
+    /// The text that a node sends for this CA: empty if the client sent its hash.
     pub fn unless_known<'a>(&self, pem: &'a str, known: Option<Hash>) -> &'a str {
         match known.is_some_and(|known| known == self.see(pem)) {
             true => "",
@@ -51,8 +51,8 @@ impl ServerCaCache {
         }
     }
 
-    /// Puts back what was left out, or remembers what was sent. Another call may have brought another CA meanwhile: only
-    /// the one that this call named is what the node meant.
+    /// Restores an omitted CA, or remembers one that was sent. It restores from `named` and not from the cache, because
+    /// a concurrent call may have cached another CA meanwhile.
     pub fn complete(&self, resolution: &mut v1::Resolution, named: &KnownCa) {
         match (resolution.server_ca_pem.is_empty(), &named.0) {
             (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
@@ -89,7 +89,7 @@ impl ExternalCas {
         }
     }
 
-    /// The same for each resolution in a message of a watch.
+    /// Calls `complete` for each resolution in a watch message.
     pub fn complete_event(&mut self, message: &mut v1::WatchResponse) {
         match &mut message.event {
             Some(Event::Initial(resolution)) => self.complete(resolution),
@@ -103,7 +103,7 @@ impl ExternalCas {
 mod tests {
     use super::*;
 
-    /// What went over the wire, and what the caller has in the end.
+    /// Returns the CA text that was sent, and the text that the client ends up with.
     fn answer(node: &ServerCaCache, pem: &str, caller: &ServerCaCache, named: &KnownCa) -> [String; 2] {
         let sent = node.unless_known(pem, named.sha256().try_into().ok()).to_owned();
         let mut resolution = v1::Resolution { server_ca_pem: sent.clone(), ..Default::default() };
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_is_sent_once_and_another_one_again() {
+    fn a_ca_is_sent_only_when_it_is_new_to_the_client() {
         let (node, caller) = (ServerCaCache::default(), ServerCaCache::default());
         let ask = |pem| answer(&node, pem, &caller, &caller.known());
         assert_eq!(ask("old"), ["old", "old"]);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_back_is_what_the_call_named_whatever_came_meanwhile() {
+    fn the_restored_ca_is_the_one_in_the_request_despite_concurrent_calls() {
         let (node, behind, caller) =
             (ServerCaCache::default(), ServerCaCache::default(), ServerCaCache::default());
         answer(&node, "old", &caller, &caller.known());

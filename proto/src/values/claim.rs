@@ -6,7 +6,6 @@ use crate::v1;
 use crate::v1::claim::Kind;
 use crate::values::BadField;
 
-/// A claim as the wire writes it.
 pub fn claim(claim: &Claim) -> v1::Claim {
     let kind = match claim {
         Claim::Domain(_) => Kind::Domain,
@@ -17,7 +16,7 @@ pub fn claim(claim: &Claim) -> v1::Claim {
     v1::Claim { kind: kind as i32, key: claim.key() }
 }
 
-/// Reads a claim; `field` is where it stood.
+/// Reads a claim. `field` is its path in the request, for errors.
 pub fn claim_from_wire(field: &str, wire: Option<&v1::Claim>) -> Result<Claim, BadField> {
     let wire = wire.ok_or_else(|| BadField::new(field, "is required"))?;
     let bad = |error| BadField::new(format!("{field}.key"), error);
@@ -52,7 +51,7 @@ pub fn domain(text: &str) -> Result<Domain, WordError> {
     })
 }
 
-/// The host and port of a URL. Text without a scheme only loses a final '/'.
+/// The host and port of a URL. Text without a scheme is returned as it is, minus a final '/'.
 fn url_host(text: &str) -> Result<&str, WordError> {
     let Some((scheme, rest)) = text.split_once("://") else {
         return Ok(text.strip_suffix('/').unwrap_or(text));

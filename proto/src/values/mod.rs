@@ -4,13 +4,13 @@ pub mod claim;
 pub mod text;
 pub mod time;
 
-/// A word that could not be read: which field, and why.
+/// An invalid field of a request, and why it is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
 pub struct BadField {
     /// The field's path in the request.
     pub field: String,
-    /// What is wrong and what would be right.
+    /// What is wrong, and what is allowed.
     pub why: String,
 }
 

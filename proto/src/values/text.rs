@@ -11,7 +11,7 @@ const KEY_BYTES_MAX: usize = 63;
 const LABEL_BYTES_MAX: usize = 255;
 const SETTING_BYTES_MAX: usize = 1024;
 
-/// Reads one line: what would change a screen or a log is turned away.
+/// Validates one line of text. Characters that could manipulate a terminal or a log are refused.
 pub fn line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     match text.len() <= bytes_max && is_plain(text) {
         true => Ok(()),
@@ -22,7 +22,8 @@ pub fn line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     }
 }
 
-/// What an agent passes on may be named by a tenant, and is not turned away: it becomes a line that changes no screen.
+/// Makes text from an agent safe to display as one line. It may contain names that a tenant chose, so unsafe characters
+/// are replaced instead of refused.
 pub fn plain(text: &str) -> String {
     let shown = |c: char| match c {
         '\n' | '\r' | '\t' => ' ',
@@ -36,7 +37,7 @@ fn is_plain(text: &str) -> bool {
     !text.chars().any(is_odd)
 }
 
-/// Control characters, and those that turn the direction of what stands behind them.
+/// Whether a character is a control character, or a bidirectional override or isolate.
 pub fn is_odd(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -58,7 +59,7 @@ pub fn labels_from_wire(
     Ok(wire.clone().into_iter().collect())
 }
 
-/// Reads settings; structures and fractions have no place in them.
+/// Reads settings. Nested values and fractions are refused.
 pub fn settings_from_wire(
     field: &str,
     wire: Option<&prost_types::Struct>,
@@ -81,7 +82,6 @@ pub fn settings_from_wire(
     Ok(settings)
 }
 
-/// Settings as the wire writes them.
 pub fn settings(from: &BTreeMap<String, Setting>) -> prost_types::Struct {
     let value = |setting: &Setting| match setting {
         Setting::Bool(b) => Kind::BoolValue(*b),
@@ -92,7 +92,7 @@ pub fn settings(from: &BTreeMap<String, Setting>) -> prost_types::Struct {
     prost_types::Struct { fields: fields.collect() }
 }
 
-/// Reads one setting; none if the value cannot be one.
+/// Reads one setting. `None` if the value is not allowed.
 pub fn setting_from_wire(wire: &prost_types::Value) -> Option<Setting> {
     // Beyond this a double no longer holds every whole number.
     const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_what_any_language_writes_and_nothing_that_moves_a_screen() {
+    fn a_line_allows_any_script_but_no_control_characters() {
         for good in ["", "Bệnh viện Chợ Rẫy", "مستشفى", "a\u{200c}b"] {
             assert_eq!(line("name", good, 40), Ok(()));
         }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_on_keeps_its_letters_and_changes_no_screen() {
+    fn plain_keeps_letters_and_replaces_control_characters() {
         for (text, shown) in [
             ("Bệnh viện مستشفى", "Bệnh viện مستشفى"),
             ("relation \u{1b}[2J\u{9b}1A", "relation ?[2J?1A"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reeve_types::Stamp;
 
-/// A stamp as the wire writes it.
+/// Converts a stamp to a protobuf timestamp.
 pub fn timestamp(stamp: Stamp) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: (stamp.0 / 1000) as i64, nanos: (stamp.0 % 1000) as i32 * 1_000_000 }
 }
@@ -15,7 +15,7 @@ pub fn micros(wire: &prost_types::Timestamp) -> Option<i64> {
     is_valid.then(|| wire.seconds * 1_000_000 + i64::from(wire.nanos) / 1_000)
 }
 
-/// Microseconds since the Unix epoch as the wire writes them.
+/// Converts microseconds since the Unix epoch to a protobuf timestamp.
 pub fn from_micros(micros: i64) -> prost_types::Timestamp {
     prost_types::Timestamp {
         seconds: micros.div_euclid(1_000_000),
@@ -23,12 +23,12 @@ pub fn from_micros(micros: i64) -> prost_types::Timestamp {
     }
 }
 
-/// A length of time as the wire writes it.
+/// Converts a duration to a protobuf duration.
 pub fn duration(length: Duration) -> prost_types::Duration {
     prost_types::Duration { seconds: length.as_secs() as i64, nanos: length.subsec_nanos() as i32 }
 }
 
-/// A length of time from the wire; negative ones are none at all.
+/// Reads a protobuf duration. `None` if it is negative or malformed.
 pub fn length(wire: &prost_types::Duration) -> Option<Duration> {
     let seconds = u64::try_from(wire.seconds).ok()?;
     let nanos = u32::try_from(wire.nanos).ok().filter(|n| *n < 1_000_000_000)?;

@@ -8,11 +8,11 @@ use prost_types::{
     field_descriptor_proto::Label,
 };
 
-/// In the file's head, before a line that was taken away on purpose.
+/// In the file's header, this prefix marks a line that was removed on purpose.
 const GONE: &str = "# gone: ";
 
 #[test]
-fn what_was_on_the_wire_is_there_still() {
+fn nothing_in_the_api_was_removed_or_changed() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/wire.txt");
     let text = fs::read_to_string(&file).unwrap();
     let (head, kept): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| line.starts_with('#'));
@@ -24,7 +24,7 @@ fn what_was_on_the_wire_is_there_still() {
     let gone = &(&kept - &now) - &listed;
     assert!(
         gone.is_empty(),
-        "gone, or another one now: {gone:#?}\nThat breaks programs in every language. The head of {} says what to do.",
+        "removed or changed: {gone:#?}\nThat breaks programs in every language. The header of {} explains what to do.",
         file.display()
     );
     if env::var_os("UPDATE").is_some() {
@@ -51,7 +51,7 @@ fn wire() -> BTreeSet<String> {
     lines
 }
 
-/// What is declared in one place, and all that is declared inside of it.
+/// Adds the lines for the messages and enums of one scope, including nested ones.
 fn data(
     scope: &str,
     messages: &[DescriptorProto],
@@ -71,7 +71,7 @@ fn data(
     }
 }
 
-/// `slug = 2 string`.
+/// Formats a field, such as `slug = 2 string`.
 fn field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let scalar = field.r#type().as_str_name().to_lowercase();
     let kind = match field.type_name() {
@@ -83,7 +83,7 @@ fn field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
         _ if field.proto3_optional() => "optional ",
         _ => "",
     };
-    // Whoever is optional stands alone in a choice that nobody wrote.
+    // An `optional` field is the only member of a synthetic oneof, which is not listed.
     let choice = field.oneof_index.filter(|_| !field.proto3_optional());
     let choice = choice.map(|at| format!(" of {}", message.oneof_decl[at as usize].name()));
     let choice = choice.unwrap_or_default();

@@ -11,7 +11,7 @@ use super::relocate::start_move;
 
 /// The server on which the dumps are made, and to which the tenant moves.
 const OTHER: &str = "eu-1";
-const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dumps");
+const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/tests/dumps");
 const READ_ONLY: &str = "25006";
 const FORBIDDEN: &str = "42501";
 

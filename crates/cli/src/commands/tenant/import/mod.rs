@@ -2,23 +2,19 @@
 //!
 //! `pg_dump` runs on this machine, so a database host never connects to an address that a user names.
 
-mod dump;
 mod follow;
-mod pg_dump;
 
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use reeve_client::v1::{self, ErrorReason};
+use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
+use reeve_import::pg_dump;
 use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
-use self::dump::properties::Properties;
-use self::dump::{Dump, Encoding};
-use self::pg_dump::PgDump;
 use super::create::{self, Create};
 use crate::args::differences::DifferencesArgs;
 use crate::commands::schema::trial;
@@ -98,9 +94,11 @@ impl Import {
         session: &Session,
     ) -> Result<(Dump, v1::Import), Failure> {
         let (from, encoding, table) = (self.from.clone(), self.encoding, history_table(channel));
-        let dump = on_thread(move || open(&from, snapshot.as_deref(), encoding, &table))
-            .await
-            .map_err(|failure| self.refused(failure))?;
+        let open = move || {
+            Dump::open(&from, snapshot.as_deref(), encoding, &table)
+                .map_err(|error| cannot_open(error, &from))
+        };
+        let dump = on_thread(open).await.map_err(|failure| self.refused(failure))?;
 
         let properties = Properties::of(&dump, self.create.locale.as_deref(), &self.database_setting);
         if let Some(locale) = &properties.locale {
@@ -203,43 +201,16 @@ async fn try_without_rows(
     Ok(())
 }
 
-fn open(
-    from: &str,
-    snapshot: Option<&str>,
-    encoding: Option<Encoding>,
-    history_table: &str,
-) -> Result<Dump, Failure> {
-    let dump = match from.split_once("://") {
-        Some(("postgres" | "postgresql", _)) => {
-            Dump::of_stream(PgDump::start(from, snapshot, &[])?, encoding)
+fn cannot_open(error: OpenError, from: &str) -> Failure {
+    match error {
+        OpenError::OtherUrl => Failure::usage("--from is a URL, but not a postgresql:// one", "")
+            .fix("download the dump first, or pipe it in with --from -"),
+        OpenError::PgDump(error) => {
+            Failure::error("pg_dump could not be started", error.to_string()).fix(pg_dump::INSTALL)
         }
-        // Not repeated: it may hold a password.
-        Some(_) => {
-            let failure = Failure::usage("--from is a URL, but not a postgresql:// one", "");
-            return Err(failure.fix("download the dump first, or pipe it in with --from -"));
-        }
-        None if from == "-" => Dump::of_stream(io::stdin(), encoding),
-        None => match Dump::of_path(Path::new(from), encoding) {
-            Err(error) if error.raw_os_error().is_some() => {
-                return Err(Failure::usage(format!("cannot read {from}"), error.to_string()));
-            }
-            opened => opened,
-        },
-    };
-    let mut dump = dump.map_err(cannot_read)?;
-    let again = |tables: Vec<(&str, &str)>| match from.contains("://") {
-        true => {
-            let output =
-                PgDump::start(from, snapshot, &tables).map_err(|failure| io::Error::other(failure.why))?;
-            Dump::of_stream(output, encoding).map(Some)
-        }
-        false if from != "-" && Path::new(from).is_file() => {
-            Dump::of_path(Path::new(from), encoding).map(Some)
-        }
-        false => Ok(None),
-    };
-    dump.read_history(history_table, again).map_err(cannot_read)?;
-    Ok(dump)
+        OpenError::File(error) => Failure::usage(format!("cannot read {from}"), error.to_string()),
+        OpenError::Content(error) => cannot_read(error),
+    }
 }
 
 /// The agent refuses them too, but only after the tenant has been created.

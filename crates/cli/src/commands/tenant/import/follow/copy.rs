@@ -14,6 +14,7 @@ use reeve_database::online::slot::{self, Start};
 use reeve_database::online::source::APPLICATION_NAME;
 use reeve_database::progress::Progress;
 use reeve_domain::machine::operation::Goal;
+use reeve_import::dump::Dump;
 use sqlx::{Connection as _, PgConnection};
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,6 @@ use super::source::{Foreign, failed, refused};
 use super::switch::{self, ImportSwitch};
 use super::target::Target;
 use crate::commands::tenant::create;
-use crate::commands::tenant::import::dump::Dump;
 use crate::failure::Failure;
 use crate::output::bytes;
 use crate::session::Session;

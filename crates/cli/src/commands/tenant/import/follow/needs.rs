@@ -5,9 +5,9 @@ use std::time::Duration;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::plan;
 use reeve_database::online::tables::{self, Tables};
+use reeve_import::pg_dump::{INSTALL, PgDump};
 use sqlx::{PgConnection, Row};
 
-use super::super::pg_dump::{INSTALL, PgDump};
 use super::FollowArgs;
 use super::closing::{self, Closer};
 use super::source::{Foreign, failed, refused};

@@ -16,19 +16,15 @@ const NAMED_MAX: usize = 5;
 
 /// What the new tenant's database gets, and what the person must know about the rest.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Properties {
-    pub(crate) locale: Option<String>,
-    pub(crate) settings: DatabaseSettings,
-    pub(crate) warnings: Vec<String>,
+pub struct Properties {
+    pub locale: Option<String>,
+    pub settings: DatabaseSettings,
+    pub warnings: Vec<String>,
 }
 
 impl Properties {
     /// `locale` and `settings` are from the command line, and replace the dump's. An empty value leaves a setting out.
-    pub(in crate::commands::tenant::import) fn of(
-        dump: &Dump,
-        locale: Option<&str>,
-        settings: &[(String, String)],
-    ) -> Properties {
+    pub fn of(dump: &Dump, locale: Option<&str>, settings: &[(String, String)]) -> Properties {
         let mut found = Properties::default();
         let of_kind = |kind: &'static str| dump.entries.iter().filter(move |entry| entry.kind == kind);
         let database = of_kind("DATABASE").next();

@@ -14,7 +14,7 @@ impl Dump {
     ///
     /// A custom archive is read only once, so `again` opens another that has at least the tables that it is given, by
     /// schema and name. If there is none, the history is sent where it lies.
-    pub(in crate::commands::tenant::import) fn read_history(
+    pub(super) fn read_history(
         &mut self,
         table: &str,
         again: impl FnOnce(Vec<(&str, &str)>) -> io::Result<Option<Dump>>,
@@ -65,7 +65,7 @@ fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, 
 }
 
 /// The names that a history table may have. `table` is the channel's own.
-pub(in crate::commands::tenant::import) fn history_names(table: &str) -> Vec<&str> {
+pub fn history_names(table: &str) -> Vec<&str> {
     let defaults = Layout::ALL.into_iter().filter_map(Layout::history_table);
     let mut names: Vec<&str> = defaults.collect();
     names.extend([applied::LEDGER_TABLE, applied::HASURA_TABLE.1, table]);

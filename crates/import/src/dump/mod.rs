@@ -12,8 +12,9 @@ mod encoding;
 mod history;
 mod input;
 mod names;
+mod open;
 mod plain;
-pub(super) mod properties;
+mod properties;
 mod script;
 #[cfg(test)]
 mod tests;
@@ -28,14 +29,16 @@ use std::path::Path;
 use reeve_schema::roles::RoleMap;
 
 use self::archive::Files;
-pub(super) use self::encoding::Encoding;
-pub(super) use self::history::history_names;
+pub use self::encoding::Encoding;
+pub use self::history::history_names;
 use self::input::{Format, Reader};
+pub use self::open::OpenError;
+pub use self::properties::Properties;
 use self::toc::{Entry, Toc};
 use self::writer::{ROWS_BLOCK, Writer};
 
 /// A dump whose definitions have been read.
-pub(super) struct Dump {
+pub struct Dump {
     entries: Vec<Entry>,
     rows: Rows,
     /// The rows of its migration history by entry, if they were read ahead.
@@ -51,7 +54,7 @@ enum Rows {
 
 impl Dump {
     /// `encoding` is that of the text in a dump which does not declare one, or declares SQL_ASCII.
-    pub(super) fn of_path(path: &Path, encoding: Option<Encoding>) -> io::Result<Dump> {
+    fn of_path(path: &Path, encoding: Option<Encoding>) -> io::Result<Dump> {
         if path.is_dir() {
             return Dump::of_files(Files::Folder(path.to_owned()), encoding);
         }
@@ -60,18 +63,15 @@ impl Dump {
             true => Some(file.try_clone()?),
             false => None,
         };
-        Dump::open(Box::new(file), again, encoding)
+        Dump::detect(Box::new(file), again, encoding)
     }
 
-    pub(super) fn of_stream(
-        stream: impl Read + Send + 'static,
-        encoding: Option<Encoding>,
-    ) -> io::Result<Dump> {
-        Dump::open(Box::new(stream), None, encoding)
+    fn of_stream(stream: impl Read + Send + 'static, encoding: Option<Encoding>) -> io::Result<Dump> {
+        Dump::detect(Box::new(stream), None, encoding)
     }
 
     /// `file` has the same bytes as `stream`, if they can be read a second time.
-    fn open(
+    fn detect(
         stream: Box<dyn Read + Send>,
         file: Option<File>,
         encoding: Option<Encoding>,
@@ -111,12 +111,12 @@ impl Dump {
         Dump { entries, rows, history }
     }
 
-    pub(super) fn has_large_objects(&self) -> bool {
+    pub fn has_large_objects(&self) -> bool {
         self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
     }
 
     /// The roles that its grants name, and that neither the map has nor own a table.
-    pub(super) fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
+    pub fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
         let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
         let mut names: BTreeSet<String> =
             grants.flat_map(|entry| reeve_schema::map_roles(&entry.definition, roles).unknown).collect();
@@ -125,12 +125,12 @@ impl Dump {
     }
 
     /// After an error, what was written must not be loaded.
-    pub(super) fn write(self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn write(self, out: &mut dyn Write) -> io::Result<()> {
         self.write_rows_of(None, out)
     }
 
     /// Reads all of it, and returns an archive without rows, except for those of the history `table` or a default one.
-    pub(super) fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
+    pub fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
         let histories = history::history_entries(&self.entries, table);
         let mut archive = Vec::new();
         self.write_rows_of(Some(histories.iter().map(|entry| entry.id).collect()), &mut archive)?;

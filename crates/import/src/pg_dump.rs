@@ -5,22 +5,16 @@ use std::process::{Child, Command, Stdio};
 
 use reeve_database::online::source::APPLICATION_NAME;
 
-use crate::failure::Failure;
-
-pub(super) const INSTALL: &str =
+pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
 /// The output of `pg_dump`, which ends in an error if it fails. Its own messages go to standard error.
-pub(super) struct PgDump(Child);
+pub struct PgDump(Child);
 
 impl PgDump {
     /// Dumps the whole database, or only these tables, each given by its schema and name. `snapshot` is one that a
     /// replication slot has exported.
-    pub(super) fn start(
-        url: &str,
-        snapshot: Option<&str>,
-        tables: &[(&str, &str)],
-    ) -> Result<PgDump, Failure> {
+    pub(crate) fn start(url: &str, snapshot: Option<&str>, tables: &[(&str, &str)]) -> io::Result<PgDump> {
         let mut command = Command::new("pg_dump");
         // The tenant's server may be of a later major version, which reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
@@ -33,14 +27,11 @@ impl PgDump {
             let (schema, name) = (schema.replace('"', "\"\""), name.replace('"', "\"\""));
             command.arg(format!("--table=\"{schema}\".\"{name}\""));
         }
-        let child = command.stdout(Stdio::piped()).spawn();
-        child
-            .map(PgDump)
-            .map_err(|error| Failure::error("pg_dump could not be started", error.to_string()).fix(INSTALL))
+        command.stdout(Stdio::piped()).spawn().map(PgDump)
     }
 
     /// The major version of this machine's `pg_dump`, if it has one.
-    pub(super) fn major() -> Option<i32> {
+    pub fn major() -> Option<i32> {
         let output = Command::new("pg_dump").arg("--version").output().ok()?;
         let text = String::from_utf8_lossy(&output.stdout);
         let mut numbers = text.split(|c: char| !c.is_ascii_digit());

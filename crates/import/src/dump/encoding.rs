@@ -15,7 +15,7 @@ const NAMES: &str = "UTF8=utf-8 SQL_ASCII=utf-8 LATIN1=iso-8859-1 LATIN2=iso-885
     EUC_JP=euc-jp SJIS=shift_jis GBK=gbk";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Encoding {
+pub struct Encoding {
     name: &'static str,
     table: &'static encoding_rs::Encoding,
     /// A person named it, because the dump does not.
@@ -24,7 +24,7 @@ pub(crate) struct Encoding {
 
 impl Encoding {
     /// Accepts PostgreSQL's names and the usual ones, such as `LATIN1` and `ISO-8859-1`.
-    pub(crate) fn parse(text: &str) -> Result<Encoding, String> {
+    pub fn parse(text: &str) -> Result<Encoding, String> {
         let bare = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
         let mut names = NAMES.split(' ').filter_map(|pair| pair.split_once('='));
         let found = names.find(|(name, label)| [bare(name), bare(label)].contains(&bare(text.trim())));

@@ -94,14 +94,14 @@ fn offline(verb: backup::offline::OfflineCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A process that dies leaves no copy of its memory behind: passwords and keys are in it.
+/// Disables core dumps, because the process's memory holds passwords and keys.
 fn leave_no_core() -> io::Result<()> {
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     Ok(setrlimit(Resource::Core, none)?)
 }
 
-/// The allocator spreads what it holds; a page of two megabytes for each place that is touched would be mostly empty, and
-/// filling all of them with zeroes takes a third of a start.
+/// Disables transparent huge pages. The allocator touches memory sparsely, so 2 MB pages would stay mostly empty, and
+/// zeroing them takes a third of the startup time.
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         eprintln!("cannot disable transparent huge pages, so memory use may be higher: {error}");
@@ -113,15 +113,15 @@ pub fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     match error.is::<config::Error>() {
-        // Without the backtrace that RUST_BACKTRACE would add.
+        // Use `Display`, to leave out the backtrace that RUST_BACKTRACE would add.
         true => eprintln!("Error: {error}"),
         false => eprintln!("Error: {error:?}"),
     }
     ExitCode::from(status(&error))
 }
 
-/// What a start that failed ends with. A folder that is damaged, was rolled back or is of a later release is refused the
-/// next time, too: nobody shall start the node again as it is (docs/reference/hosts.md).
+/// The exit status for an error. It is 70 if the data folder is damaged, rolled back or from a newer release: a
+/// restart would fail again, so the service manager must not try one (docs/reference/hosts.md).
 fn status(error: &anyhow::Error) -> u8 {
     let is_for_good = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -153,7 +153,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     telemetry::init(&layered.config.logs)?;
-    // Only the first call counts, and there is only one.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let config = layered.config;
     let threads = Threads::begin(config.worker_threads(), config.runtime.consensus_thread)?;
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_would_be_refused_again_is_told_by_the_status() {
+    fn a_permanently_unusable_folder_exits_with_70() {
         let ended = |kind| {
             let refused = anyhow::Error::new(io::Error::new(kind, "refused"));
             status(&refused.context("data_dir"))

@@ -20,16 +20,16 @@ use super::{memory, propose};
 use crate::NodeContext;
 
 const EVERY: Duration = Duration::from_secs(2);
-/// Each commit of heads is a record in the registry's own log.
+/// How often heads are committed. Each commit adds a record to the registry's own audit log, so it is rare.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
-/// How many entries that the registry did not write are skipped in the search for a head.
+/// The most foreign entries, which the registry did not write, that the search for a head skips.
 const FOREIGN_MAX: usize = 64;
 
 /// The stores that hold the entries of one region's members.
 pub(super) struct Stores {
     current: AuditStore,
-    /// The earlier ones that are still registered.
+    /// The stores that were used before, and are still registered.
     former: Vec<Result<AuditStore, String>>,
 }
 
@@ -47,12 +47,12 @@ impl StoresByRegion {
         opened.as_ref().map_err(Clone::clone)
     }
 
-    /// The other members of its region then do not wait for the same failure.
+    /// Records a store's failure, so that the region's other members fail at once instead of waiting for it again.
     pub(super) fn note_failure(&mut self, node: &NodeContext, member: &Name, why: String) {
         self.0.insert(region_of(node, member), Err(why));
     }
 
-    /// The first failure.
+    /// Returns the first failure, if any.
     pub(super) fn result(self) -> Result<(), String> {
         self.0.into_values().try_for_each(|opened| opened.map(drop))
     }
@@ -63,7 +63,7 @@ fn region_of(node: &NodeContext, member: &Name) -> Option<Name> {
 }
 
 impl Stores {
-    /// `None` is for reading the entries of a member that was removed, which may be in any store.
+    /// Opens a region's stores. Pass `None` for a removed member, whose entries may be in any store.
     async fn open(node: &NodeContext, region: Option<&Name>) -> Result<Stores, String> {
         let current = match region {
             Some(region) => store::of_region(node, region).await?,
@@ -78,7 +78,7 @@ impl Stores {
         Ok(Stores { current, former })
     }
 
-    /// Reads an object. A former store that is lost must not stop new records.
+    /// Reads an object. Ignores errors from former stores, because losing one must not block new records.
     async fn get(&self, name: &str) -> Result<Found, String> {
         let mut found = self.current.get(name).await?;
         for store in self.former.iter().flatten() {
@@ -141,7 +141,7 @@ pub(super) async fn append(
                 propose(node, Order::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
-            // The entry may have been written all the same, also by a former leader.
+            // After an error, forget the head: the entry may have been written anyway, or by a former leader.
             head = written.inspect_err(|_| memory(node).member(member).head = None)?;
         }
         memory(node).member(member).note_stored(segment, head.clone());
@@ -149,7 +149,7 @@ pub(super) async fn append(
     Ok(())
 }
 
-/// Whether the store has it already, because an acknowledgement was lost.
+/// Whether the segment is already stored. A member sends it again if the acknowledgement was lost.
 async fn is_stored(stores: &Stores, head: &MemberHead, segment: &Segment) -> Result<bool, String> {
     let behind = head.sequence.checked_sub(segment.header.sequence);
     match behind.filter(|behind| *behind < head.entry && head.chain_id == segment.header.chain_id) {
@@ -189,7 +189,7 @@ async fn write_once(store: &AuditStore, name: String, object: v1::AuditSegment) 
     }
 }
 
-/// A member's last entry. State lags behind the store: by a minute, or by much more after the registry was restored.
+/// Finds a member's last entry. The State's head lags the store by up to a minute, or much more after a restore.
 async fn head(node: &NodeContext, stores: &Stores, member: &Name) -> Result<MemberHead, String> {
     let known = memory(node).member(member).head.clone();
     if let Some(head) = known {
@@ -245,14 +245,14 @@ pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
     }
 }
 
-/// Finds what a former leader stored for members that send nothing now, and commits the heads.
+/// Finds the heads of idle members, whose segments a former leader stored, and commits all heads regularly.
 pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
     let work = async {
         let mut committed = Instant::now();
         loop {
             sleep(EVERY).await;
             if !node.consensus.is_leader() {
-                // Frees the memory of an earlier term.
+                // Calling `memory` frees what an earlier term left.
                 drop(memory(&node));
                 continue;
             }

@@ -1,6 +1,6 @@
 //! Forwards both audit logs to a SIEM, from the leader, at least once.
 //!
-//! The position is committed about once a minute, so a new leader repeats up to that much.
+//! The position is committed about once a minute, so a new leader may resend the last minute's records.
 
 use std::time::Duration;
 
@@ -23,22 +23,22 @@ use crate::{NodeContext, controllers};
 
 const EVERY: Duration = Duration::from_secs(1);
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
-/// The events of one log in a batch. A segment is never split, so there can be more.
+/// The most events from each log in one batch. A segment is never split, so a batch can exceed this.
 const BATCH: usize = 1_000;
-/// How long a batch waits for the store, which must not hold up the registry's own records.
+/// How long a batch waits for the audit store. A slow store must not delay the registry's own records.
 const STORE_TIME: Duration = Duration::from_secs(10);
 
-/// What this node has sent while it has been running.
+/// How far this node has forwarded since it started.
 struct Progress {
     position: Position,
     committed: Instant,
-    /// It has sent more than the records of its own bookkeeping, which would otherwise never end.
+    /// Whether the position needs a commit. `audit.*` records do not count, because each commit creates another one.
     is_dirty: bool,
     /// The member that the last batch ended with. The next one starts after it, so that none is starved.
     last_member: Option<Name>,
 }
 
-/// Runs until stopped. Without a receiver it only lets an open alert resolve.
+/// Runs until stopped. Without a receiver it only reports success, so that an open forwarding alert resolves.
 pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
     let receiver = node.audit_log.settings.forward.receiver().ok().flatten();
     let mut progress = Progress {
@@ -84,7 +84,7 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
     let (mut next, mut events) = (progress.position.clone(), Vec::new());
     let read = read_members(node, &mut next, &mut progress.last_member, &mut events);
     let read = timeout(STORE_TIME, read).await;
-    // A slow store is no failure while it delivers.
+    // A timeout counts as a failure only if the store returned no events.
     let read = read.unwrap_or_else(|_| match events.is_empty() {
         true => Err("the audit store does not answer".to_owned()),
         false => Ok(()),
@@ -135,7 +135,7 @@ async fn read_members(
     }
     let after_last = due.partition_point(|(member, _)| Some(member) <= last_member.as_ref());
     due.rotate_left(after_last);
-    // A region whose store is down holds up no other.
+    // If one region's store is down, continue with the other regions.
     let mut stores = StoresByRegion::default();
     for (member, entries) in due {
         *last_member = Some(member.clone());
@@ -160,7 +160,7 @@ async fn read_members(
     stores.result()
 }
 
-/// An object that is gone or altered becomes an event that says so.
+/// Reads an entry's events. A missing or altered object is reported as an `OBJECT_UNREADABLE` event.
 async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Event>, String> {
     let unreadable = |object: String| Event {
         time: controllers::wall(),

@@ -1,4 +1,4 @@
-//! Takes a member's report and segments on the leader, and acknowledges those that are in the store.
+//! Receives a member's report and segments on the leader, and acknowledges the segments that are stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ async fn receive_here(node: NodeContext, member: Name, wire: v1::SyncAuditLogReq
             }
             drop(held);
         });
-        // What is stored by then is acknowledged.
+        // Acknowledge whatever is stored when the wait ends.
         let _ = timeout_at(until, task).await;
     }
     Ok(acknowledge(&node, &member, &oldest))

@@ -10,9 +10,9 @@ use reeve_domain::values::Name;
 
 use super::segment::Segment;
 
-/// The size of all waiting segments. Each member gets an equal share, and keeps its newest.
+/// The total size of all waiting segments. Each member gets an equal share, which holds its newest segments.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// More than one request has.
+/// How many recent segment hashes are kept. It must exceed the number of segments in one request.
 const RECENT_MAX: usize = 128;
 
 #[derive(Default)]
@@ -24,13 +24,13 @@ pub(super) struct Memory {
 
 #[derive(Default)]
 pub(super) struct Member {
-    /// Held while its segments are written, or its head is looked for.
+    /// Held while the member's segments are written, or its head is looked up.
     pub writing: Arc<tokio::sync::Mutex<()>>,
     /// `None` until it has been read from the store.
     pub head: Option<MemberHead>,
     /// The hashes of the segments that were last found or put in the store.
     recent: VecDeque<Hash>,
-    /// By sequence, of one chain.
+    /// The segments that are not stored yet, by sequence. All belong to one chain.
     pub waiting: BTreeMap<u64, Arc<Segment>>,
 }
 

@@ -39,19 +39,19 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct AuditLog {
     pub settings: Arc<Audit>,
-    /// Forwarded calls arrive on the consensus thread, which must not do this work.
+    /// The runtime that does the work. Forwarded calls arrive on the consensus thread, which must stay free.
     runtime: Handle,
     memory: Arc<Mutex<Memory>>,
 }
 
 impl AuditLog {
-    /// Its work runs on the caller's runtime.
+    /// The audit log does its work on the runtime that calls this.
     pub fn new(settings: Audit) -> AuditLog {
         AuditLog { settings: Arc::new(settings), runtime: Handle::current(), memory: Arc::default() }
     }
 }
 
-/// This term's memory. Another leader may have stored segments since an earlier term.
+/// The current term's memory. It is reset in each term, because another leader may have stored segments meanwhile.
 fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
     let term = node.consensus.term();
     let mut memory = node.audit_log.memory.lock();
@@ -62,7 +62,7 @@ fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
     memory
 }
 
-/// What members have reported to this node, and how forwarding goes.
+/// Members' reports to this node, and the status of forwarding.
 pub(crate) fn reports(node: &NodeContext) -> Reports {
     memory(node).reports.clone()
 }

@@ -1,4 +1,4 @@
-//! Looks whether the audit store still has what State says was written to it last.
+//! Checks that the audit store still holds the last checkpoint and segments that the State records.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use super::segment;
 use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
-/// Takes the place of a member's name in the record and the alert of a lost checkpoint.
+/// Used instead of a member's name in the record and the alert for a lost checkpoint.
 const CHECKPOINTS: &str = reeve_domain::monitoring::alert::STORED_CHECKPOINTS;
-/// As long as a break in a member's chain is reported.
+/// How long a lost checkpoint is reported. A break in a member's chain is reported for equally long.
 const REPORT_FOR_MS: u64 = 3_600_000;
-/// A segment can have a part for each tenant.
+/// The most parts checked in a segment, which may have one for each tenant.
 const PARTS_MAX: usize = 4;
 
 /// Why an object was not found intact.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// It is missing or altered. The text begins with its name.
+    /// The object is missing or altered. The text begins with the object's name.
     Lost(String),
     NotChecked(String),
 }
@@ -37,7 +37,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Opens these of the stores. What may be in another counts as not checked.
+    /// Opens the given stores. An object that may be in any other store counts as not checked.
     pub(crate) async fn open(node: &NodeContext, state: &State, stores: Vec<UsedStore>) -> Probe {
         let (node, all) = (node.clone(), state.clone());
         // Opening a folder blocks while its mount hangs.
@@ -55,7 +55,7 @@ impl Probe {
         }
     }
 
-    /// The stores that have had checkpoints, the present one first.
+    /// The stores that checkpoints were written to, the current one first.
     fn fleet(&self) -> Vec<&UsedStore> {
         self.state.audit_store.used.iter().rev().collect()
     }
@@ -107,7 +107,7 @@ impl Probe {
         for mut name in segment::part_names(member, &header, &head.hash).into_iter().take(PARTS_MAX) {
             let object = name.object();
             let mut found = self.get(&stores, &object).await?;
-            // It is filed under the server if the member could not report on its tenant.
+            // A part is filed under the server if the member was not allowed to report on its tenant.
             if matches!(found, Found::Missing) && name.tenant.take().is_some() {
                 found = self.get(&stores, &name.object()).await?;
             }
@@ -129,7 +129,7 @@ impl Probe {
         Ok(expired.is_some_and(|expired| expired.entry >= head.entry))
     }
 
-    /// `None` unless a store has it with the fleet's signature.
+    /// Reads a checkpoint. Returns `None` unless a store has it with a valid signature.
     async fn checkpoint(&self, name: &str) -> Result<Option<Signed>, Fault> {
         let key = self.state.checkpoints.key.as_ref().map(|key| key.public);
         for used in self.fleet() {
@@ -160,7 +160,7 @@ impl Probe {
         Ok(Found::Missing)
     }
 
-    /// It may be in a store that could not be opened.
+    /// The fault for an object that was not found: `Lost`, unless one of the stores could not be opened.
     fn absent(&self, stores: &[&UsedStore], name: &str) -> Fault {
         let unopened = stores.iter().find_map(|used| self.opened(used).err());
         unopened.unwrap_or_else(|| lost(name))
@@ -175,7 +175,7 @@ fn last_loss(state: &State) -> Option<&Break> {
     state.audit_store.breaks.get(&Name::parse(CHECKPOINTS).ok()?)
 }
 
-/// Records it as a gap if the last checkpoint is lost. The next one is written all the same.
+/// Records a gap if the last checkpoint is lost. The loss does not prevent the next checkpoint.
 pub(crate) async fn record_lost_checkpoint(node: &NodeContext) -> Result<(), String> {
     let state = node.consensus.published().state.clone();
     let probe = Probe::open(node, &state, state.audit_store.used.clone()).await;

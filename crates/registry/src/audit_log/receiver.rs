@@ -21,7 +21,7 @@ use crate::config::{Forward, ForwardFormat, Receiver};
 /// The timeout of each step of a delivery.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const WRITE_BYTES: usize = 64 << 10;
-/// A proxy without a backend accepts a connection, and closes it within this time.
+/// How long to watch for an early close. A proxy without a backend accepts a connection, then closes it this soon.
 const EARLY_CLOSE: Duration = Duration::from_millis(250);
 /// The syslog facility "log audit".
 const FACILITY: u8 = 13;
@@ -47,7 +47,7 @@ pub(super) async fn send(
     sent.map_err(|error| format!("{}: {error}", settings.url))
 }
 
-/// JSON escapes line breaks, so no record can pass for two.
+/// Formats one event. JSON escapes line breaks, so a record's text cannot forge a second record.
 fn frame(event: &Event, format: ForwardFormat, is_socket: bool, cluster: &str) -> String {
     let json = serde_json::to_string(event).unwrap_or_default();
     if format == ForwardFormat::Json {
@@ -94,7 +94,8 @@ async fn connect_and_send(
     deliver(timeout(STEP_TIMEOUT, connector.connect(name, socket)).await??, text).await
 }
 
-/// Neither protocol has acknowledgements. But a receiver closes its side in order only after it has read all of ours.
+/// Writes the batch, and waits for the receiver to close. Neither protocol has acknowledgements, but a clean close
+/// shows that the receiver has read everything.
 async fn deliver(mut stream: impl AsyncRead + AsyncWrite + Unpin, text: &str) -> io::Result<()> {
     for piece in text.as_bytes().chunks(WRITE_BYTES) {
         timeout(STEP_TIMEOUT, stream.write_all(piece)).await??;
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_line_does_not_spoil_the_next() {
+    fn a_partial_last_line_does_not_corrupt_the_next_record() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.jsonl");
         for text in ["{\"ha", "{}\n", "{}\n"] {

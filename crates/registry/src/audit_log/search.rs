@@ -15,18 +15,18 @@ use super::{memory, segment};
 use crate::NodeContext;
 use crate::archive::{Archive, ArchiveError};
 
-/// After this long a source ends the page where it is, and the next page continues.
+/// How long one source is searched for a page. The page then ends early, and the next page continues from there.
 const SOURCE_TIME: Duration = Duration::from_secs(1);
 /// A store that does not list its days in this time counts as down.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
 const PARALLEL_READS: usize = 32;
-/// The registry's records that are read at once.
+/// How many of the registry's records are read at once.
 const CHUNK: u64 = 256;
 
-/// Whether the caller may see a tenant's records, or those of no tenant.
+/// Whether the caller may see a tenant's records. `None` means records that belong to no tenant.
 pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
 
-/// The tenants to search. None: all.
+/// Whether a part belongs to one of the tenants to search. An empty list means all tenants.
 fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
     tenants.is_empty() || name.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant))
 }
@@ -35,7 +35,7 @@ fn is_in_range(hits: &Hits, name: &PartName) -> bool {
     name.last >= hits.since() && start_of(name.first) < *hits.before()
 }
 
-/// Offers the records that members have sent to this node and that are not stored yet.
+/// Adds to `hits` the records that members have sent to this node and that are not stored yet.
 pub(crate) async fn waiting(
     node: &NodeContext,
     tenants: &[TenantId],
@@ -66,7 +66,7 @@ pub(crate) async fn waiting(
     tokio::task::spawn_blocking(offer).await.ok()
 }
 
-/// Offers the stored records, and returns what it could not search.
+/// Adds the stored records to `hits`, and returns what could not be searched.
 pub(crate) async fn stored(
     node: &NodeContext,
     state: &State,
@@ -75,7 +75,7 @@ pub(crate) async fn stored(
     hits: &mut Hits,
     deadline: Instant,
 ) -> Vec<String> {
-    // All at once, so that the stores that are down cost one timeout together.
+    // List all stores in parallel, so that several that are down cost only one timeout.
     let listings = store::all(node, state).into_iter().map(|opened| async move {
         let store = opened?;
         let days = timeout(FIRST_ANSWER, store.folders(layout::DAYS)).await;
@@ -148,7 +148,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Whether to stop, with everything from `time` on offered. The first step of a page is always made.
+    /// Whether the page can end, given that all events from `time` on were read. The first step never times out.
     fn is_done(&self, hits: &mut Hits, time: Stamp, is_first: bool) -> bool {
         let key = start_of(time);
         !hits.wants_below(&key) || (!is_first && Instant::now() >= self.pause && hits.stop_at(key))
@@ -185,7 +185,7 @@ impl Scan<'_> {
                     events.for_each(|event| hits.offer(event));
                 }
                 Found::Altered => self.altered.push(name.object()),
-                // It has expired since the listing.
+                // The object has expired since the listing.
                 Found::Missing => {}
             }
         }
@@ -193,7 +193,7 @@ impl Scan<'_> {
     }
 }
 
-/// One of the registry's chains, or all of them by revision. Times never decrease in either.
+/// The registry's records of one shard, or of all shards in revision order. Timestamps never decrease.
 #[derive(Clone)]
 pub(crate) struct Chain {
     archive: Archive,
@@ -217,7 +217,7 @@ impl Chain {
         }
     }
 
-    /// The records from a position on, each with its position. It blocks.
+    /// The records starting at position `from`, each with its position. It blocks the thread.
     pub(crate) fn read(&self, from: u64, count: u64) -> Result<Vec<(u64, RecordFields)>, ArchiveError> {
         let decode = |record: &audit::Record| -> Result<(u64, RecordFields), ArchiveError> {
             let damaged =
@@ -234,11 +234,11 @@ impl Chain {
         }
     }
 
-    /// Offers its records, but those of shards that are not visible. It blocks.
+    /// Adds the chain's records to `hits`, except those of shards that the caller may not see. It blocks the thread.
     pub(crate) fn search(&self, sees: Sees<'_>, hits: &mut Hits) -> Result<(), ArchiveError> {
         let pause = Instant::now() + SOURCE_TIME;
         let key = |record: &RecordFields| (record.stamp, registry_id(record.revision));
-        // The last position whose record is below the page's start.
+        // Binary search for the last position whose record is older than the page's start.
         let (mut last, mut above) = (0, self.head + 1);
         while last + 1 < above {
             let middle = last.midpoint(above);

@@ -19,15 +19,15 @@ pub(super) struct Segment {
     pub member: Name,
     pub header: v1::AuditSegmentHeader,
     pub hash: Hash,
-    /// Without its parts.
+    /// The signed segment, without its parts.
     pub signed: v1::AuditSegment,
     pub parts: Vec<(PartName, v1::AuditPart)>,
     pub bytes: usize,
 }
 
 impl Segment {
-    /// A part of a tenant that the member may not report on is filed under the server. Refusing it would lose it, and
-    /// hold up all later segments.
+    /// If the member may not report on a part's tenant, the part is filed under the server. Refusing it would lose it,
+    /// and block all later segments.
     pub(super) fn new(
         state: &State,
         member: &Name,
@@ -46,7 +46,7 @@ impl Segment {
         Ok(Segment { member: member.clone(), header, hash, signed, parts, bytes })
     }
 
-    /// What is wrong if it is appended after this head.
+    /// Describes the break in the chain, if this segment does not follow `head`.
     pub(super) fn break_after(&self, head: &MemberHead) -> Option<String> {
         let (chain, sequence, last) = (&self.header.chain_id, self.header.sequence, head.sequence);
         if head.entry == 0 {
@@ -68,7 +68,7 @@ fn hash_of(segment: &v1::AuditSegment) -> Hash {
     digest::of_bytes(&[&segment.header])
 }
 
-/// The head that a stored entry is, with its header.
+/// Decodes a stored entry's header, and returns the chain's head at that entry with it.
 pub(super) fn head_of(
     entry: u64,
     segment: &v1::AuditSegment,
@@ -83,7 +83,7 @@ pub(super) fn head_of(
     Some((head, header))
 }
 
-/// The names of a segment's parts, if the member may report on all their tenants.
+/// The names of a segment's parts, assuming that the member may report on all their tenants.
 pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &Hash) -> Vec<PartName> {
     let name = |(index, part): (usize, &v1::AuditPartSummary)| {
         let last = stamp(part.last_time).min(TIME_MAX);
@@ -97,7 +97,7 @@ pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &
     header.parts.iter().enumerate().map(name).collect()
 }
 
-/// The events of one part. Their tenant and the bounds of their times are those of the name.
+/// The events of one part. They take their tenant from `name`, and their times are clamped to its range.
 pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
     let all = v1::DatabaseAuditRecords::decode(part.records.as_slice()).unwrap_or_default();
     let member = name.id.split('_').next().unwrap_or_default();

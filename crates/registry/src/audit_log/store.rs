@@ -20,14 +20,15 @@ use crate::NodeContext;
 use crate::api::store_message;
 use crate::authority::FLEET_AUDIT_KEY;
 
-/// No agent seals so large a segment. Whoever else can write to the store must not exhaust the registry's memory.
+/// The largest object read. No agent's segment is this large, and the limit keeps other writers to the store from
+/// exhausting the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
-/// Where agents keep backups and WAL. Until a store has its marker, only these tell it from an empty mount point.
+/// Where agents keep backups and WAL. Until a store has its marker, only these show that it is mounted.
 const BACKUPS_FOLDER: &str = "tenants/";
 const ARCHIVES_FOLDER: &str = "instances/";
 
-/// An open store. Errors are sentences that name it.
+/// An open store. Its error messages include its name.
 #[derive(Clone)]
 pub(crate) struct AuditStore {
     pub name: String,
@@ -37,7 +38,7 @@ pub(crate) struct AuditStore {
     retention: Duration,
 }
 
-/// What is under the name of a segment's object.
+/// The result of reading a segment's object.
 #[derive(Debug)]
 pub(crate) enum Found {
     Missing,
@@ -58,7 +59,7 @@ pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     Ok(store)
 }
 
-/// The same for the records of a region's members. A region that has a store of its own never gets another.
+/// Like `current`, for the records of a region's members. A region with its own store never falls back to another.
 pub(super) async fn of_region(node: &NodeContext, region: &Name) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
@@ -148,7 +149,7 @@ impl AuditStore {
         AuditStore { name, store, key, retention }
     }
 
-    /// Writing to an empty mount point would leave the records on this node's own disk.
+    /// Checks that a folder store is mounted. An empty mount point would put the records on this node's disk.
     fn check_mounted(&self, expected: &str) -> Result<(), String> {
         match self.store.folder() {
             Some(folder) if !folder.join(expected).exists() => Err(format!(
@@ -169,7 +170,7 @@ impl AuditStore {
         })
     }
 
-    /// Writes a segment's object. Returns false if other bytes have the name, and then changes nothing.
+    /// Writes a segment's object. Returns false, and changes nothing, if the name already holds different bytes.
     ///
     /// Agents can write to the store and sign segments. The tag proves that the registry accepted this one.
     pub(crate) async fn put(&self, name: &str, segment: &v1::AuditSegment) -> Result<bool, String> {

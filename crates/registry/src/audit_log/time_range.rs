@@ -9,7 +9,7 @@ const DAY_MS: u64 = 86_400_000;
 const FORMS: &str =
     "must be a time such as 2026-03-01, 2026-03-01T09:30:00+07:00, yesterday, or an age such as 2h or 7d";
 
-/// The start and the end of what a text names. They differ only for a day.
+/// Parses a time or a day, and returns its start and end. They differ only for a day.
 pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static str> {
     let text = text.trim().to_lowercase();
     let today = now.0 - now.0 % DAY_MS;

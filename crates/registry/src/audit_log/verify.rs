@@ -17,15 +17,15 @@ use tracing::info;
 use super::store::{self, AuditStore};
 use crate::{NodeContext, controllers};
 
-/// Reads every store, and records the result. Nothing may expire meanwhile.
+/// Verifies every store, and records the result. The caller must keep expiry from running meanwhile.
 pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<(), String> {
     let (own, stop, term) = (node.clone(), stop.clone(), node.consensus.term());
-    // Checking signatures and hashes would keep a request thread busy for as long.
+    // Checking signatures and hashes is slow, so it must not run on a thread that serves requests.
     let reading = tokio::task::spawn_blocking(move || {
         let state = own.consensus.published().state.clone();
         let runtime = own.audit_log.runtime.clone();
         runtime.block_on(async {
-            // A timer that is polled after the runtime has stopped panics.
+            // Check `stop` first: polling a timer after the runtime has stopped panics.
             tokio::select! {
                 biased;
                 () = stop.cancelled() => None,
@@ -34,7 +34,7 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
         })
     });
     let attempt = reading.await.map_err(|error| error.to_string())?;
-    // Another leader may have removed expired records meanwhile.
+    // Discard the result if the term has changed, because another leader may have removed expired records meanwhile.
     let attempt = attempt.filter(|_| node.consensus.term() == term);
     let attempt = attempt.ok_or("this node has stopped leading")?;
     let problems = attempt.problems.as_ref().map_or(0, |problems| problems.count);
@@ -44,7 +44,7 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
 
 async fn attempt(node: &NodeContext, state: &State) -> Attempt {
     let (mut attempt, mut stores, mut down) = (Attempt::default(), Vec::new(), Vec::new());
-    // What was in a store that has been removed from the registry counts as missing.
+    // Skip stores that were removed from the registry. Their records count as missing.
     let registered = regional::all(state).into_iter().filter(|used| used.find(state).is_some());
     for used in registered.rev() {
         match reach(node, state, used).await {
@@ -80,7 +80,7 @@ async fn attempt(node: &NodeContext, state: &State) -> Attempt {
     attempt
 }
 
-/// Opening a bucket sends no request, so this reads an object too.
+/// Opens a store and reads an object from it, because opening a bucket sends no request.
 async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(AuditStore, Lock), String> {
     let opened = store::open_used(node, state, used)?;
     let failed = |error: StoreError| format!("store {}: {error}", used.name);
@@ -89,7 +89,7 @@ async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(A
     Ok((opened, lock))
 }
 
-/// A store that was cut off at a checkpoint is consistent in itself.
+/// Lists the problems. A store truncated at a checkpoint still verifies, so this also compares it with the State.
 fn details(state: &State, report: Report) -> Vec<String> {
     let newest = report.newest.map(|newest| (newest.checkpoint.number, newest.hash));
     let lost = state.checkpoints.last.as_ref().filter(|last| {

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::{Authority, ISSUING_KEY, ROOT_CA_KEY};
 use crate::keys::{self, KeyProvider};
 
-/// Why no CA was made.
+/// Why a CA could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the registry does not hold the root CA's key")]
@@ -28,7 +28,7 @@ impl Authority {
         Duration::from_millis(self.access.ca_check_interval_ms)
     }
 
-    /// A new issuing CA under the root that issues, signed with the given key or else the stored one.
+    /// Creates an issuing CA under the active root, signed with `root_key` or else with the stored root key.
     pub fn renew_issuing(&self, state: &State, root_key: Option<&str>, keep: bool) -> Result<Renew, Error> {
         let root = match root_key {
             Some(key_pem) => ca::Authority {
@@ -67,7 +67,8 @@ impl Authority {
     }
 }
 
-/// When the issuing CA renews itself: at half of its life. Never without the root's key, or if it lasts as long as the root.
+/// When the issuing CA is due for renewal: at half of its lifetime. `None` if the root's key is not stored, or if the
+/// issuing CA lasts as long as the root.
 pub fn renewal_time(state: &State) -> Option<SystemTime> {
     state.ca.root_key.as_ref()?;
     let chain = bundle::certificates(&state.cluster.issuing_chain_pem);
@@ -77,7 +78,7 @@ pub fn renewal_time(state: &State) -> Option<SystemTime> {
     (issuing.not_after < root.not_after).then(|| issued + life / 2)
 }
 
-/// The root that issues, with its key.
+/// The active root CA, with its key.
 pub(super) fn stored_root(keys: &dyn KeyProvider, state: &State) -> Result<ca::Authority, Error> {
     let sealed = state.ca.root_key.as_ref().ok_or(Error::NoRootKey)?;
     let key = keys.open(sealed, ROOT_CA_KEY)?;

@@ -7,18 +7,18 @@ use reeve_domain::tenant::credential::{Credential, NextCredential, Slot};
 use super::Authority;
 use crate::keys;
 
-/// Where a login's password is sealed to, so that a swapped envelope does not open.
+/// The associated data of a login's encrypted password. It keeps a ciphertext from being used for another login.
 pub fn aad(tenant: &TenantId, slot: Slot, version: u64) -> String {
     format!("credential/{tenant}/{}/{version}", slot.letter())
 }
 
 impl Authority {
-    /// A new password for a login, sealed to its place.
+    /// Generates a password for a login, and encrypts it.
     pub fn new_credential(&self, tenant: &TenantId, slot: Slot, version: u64) -> Result<Sealed, keys::Error> {
         self.seal(&aad(tenant, slot, version), self.new_password()?.as_bytes())
     }
 
-    /// What comes after a tenant's credential in force: on the other login.
+    /// Generates a tenant's next credential, for the login that is not in use.
     pub fn next_credential(
         &self,
         tenant: &TenantId,

@@ -1,7 +1,7 @@
 //! Generates and encrypts secrets, and signs certificates.
 //!
-//! Any node seals and opens under the cluster's root key. Only the leader signs: it opens the issuing key for
-//! one signature and forgets it. The root CA's key is opened only to sign an issuing CA.
+//! Any node encrypts and decrypts with the cluster's root key. Only the leader signs: it decrypts the issuing key for
+//! each signature, then wipes it. The root CA's key is decrypted only to sign an issuing CA.
 
 pub mod ca;
 pub mod credential;
@@ -31,11 +31,11 @@ use crate::keys::{self, KeyProvider, KeyRing};
 use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, PeerRpcError, ask_leader};
 use reeve_consensus::Consensus;
 
-/// Where the issuing CA's key is sealed to.
+/// The associated data of the issuing CA's encrypted key.
 pub const ISSUING_KEY: &str = "cluster/issuing_key";
-/// Where a root CA's key is sealed to.
+/// The associated data of a root CA's encrypted key.
 pub const ROOT_CA_KEY: &str = "cluster/root_ca_key";
-/// Where the fleet's audit key is sealed to.
+/// The associated data of the fleet's encrypted audit key.
 pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 
 /// A cloneable handle.
@@ -46,13 +46,13 @@ pub struct Authority {
     access: Access,
 }
 
-/// Why no certificate was made.
+/// Why a certificate was not issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The leader could not be asked; ask again.
+    /// The leader could not be reached. The caller may retry.
     #[error("the leader did not respond to the signing request")]
     Unanswered(#[source] PeerRpcError),
-    /// This node does not lead, or not any more; ask again.
+    /// This node is not the leader. The caller may retry.
     #[error("leadership is not confirmed: {0}")]
     NotLeader(String),
     /// The request is at fault.
@@ -71,12 +71,12 @@ impl Authority {
         Duration::from_millis(self.access.certificate_lifetime_ms + extra_ms)
     }
 
-    /// Seals a secret to its place.
+    /// Encrypts a secret, and binds it to `aad`.
     pub fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, keys::Error> {
         self.root.seal(aad, plain)
     }
 
-    /// Opens a secret at its place; it is wiped when dropped.
+    /// Decrypts a secret that is bound to `aad`. The result is wiped when dropped.
     pub fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, keys::Error> {
         self.root.open(sealed, aad)
     }
@@ -87,12 +87,12 @@ impl Authority {
         Ok(Zeroizing::new(URL_SAFE_NO_PAD.encode(key.as_slice())))
     }
 
-    /// A new 256-bit key, sealed to its place.
+    /// Generates a 256-bit key, and encrypts it.
     pub fn new_key_sealed(&self, aad: &str) -> Result<Sealed, keys::Error> {
         seal_new_key(self.root.as_ref(), aad)
     }
 
-    /// The provider of the root key, for what is sealed as a whole.
+    /// The key ring as a `KeyProvider`, for example to encrypt a backup.
     pub fn root(&self) -> Arc<dyn KeyProvider> {
         self.root.clone()
     }
@@ -102,12 +102,12 @@ impl Authority {
         self.root.clone()
     }
 
-    /// The root certificate that everybody trusts; empty before the cluster was founded.
+    /// The cluster's trusted root certificates. Empty before the cluster is bootstrapped.
     pub fn root_pem(&self) -> String {
         self.consensus.published().state.cluster.root_ca_pem.clone()
     }
 
-    /// Has a certificate signed by the leader; the answer is leaf, issuing CA and the trusted roots.
+    /// Asks the leader to sign a certificate. Returns the leaf, the issuing CA and the trusted roots as PEM.
     pub async fn issue(
         &self,
         csr_pem: &str,
@@ -127,7 +127,7 @@ impl Authority {
     }
 }
 
-/// Signs where no node runs: for a folder that is made beside a State that nobody serves yet.
+/// Signs a certificate without a running node, for example during a restore.
 pub fn issue_offline(
     root: &dyn KeyProvider,
     state: &State,
@@ -139,7 +139,7 @@ pub fn issue_offline(
     sign::issue(root, state, &SigningRequest::new(csr_pem, principal, usage), |_| ttl, SystemTime::now())
 }
 
-/// A new 256-bit key under a provider, sealed to its place.
+/// Generates a 256-bit key, and encrypts it with the given provider.
 pub fn seal_new_key(root: &dyn KeyProvider, aad: &str) -> Result<Sealed, keys::Error> {
     root.seal(aad, new_key()?.as_slice())
 }

@@ -12,8 +12,8 @@ use super::{Authority, FLEET_AUDIT_KEY};
 use crate::keys::{KeyProvider, RootKey};
 
 impl Authority {
-    /// Seals where a caller came from under the audit key of the tenant, or of the fleet. Nothing comes back
-    /// when that key is gone or does not open: the record is then made without personal fields.
+    /// Encrypts a caller's address with the tenant's audit key, or else the fleet's. Returns `None` if that key is gone
+    /// or cannot be decrypted; the record then has no personal fields.
     pub fn personal(&self, state: &State, tenant: Option<&TenantId>, source: SocketAddr) -> Option<Sealed> {
         let known = tenant.and_then(|id| state.tenants.get(id));
         let (key, aad) = match known {

@@ -1,6 +1,6 @@
-//! A node's own certificate: renewed at half of its life, when the CA changes, or on SIGHUP, and swapped without a restart.
+//! Renews a node's own certificate without a restart: at half of its lifetime, when the CA changes, or on SIGHUP.
 //!
-//! The node asks at its own API door, so that policy and audit see its renewal like everybody else's.
+//! The node calls its own API, so that the renewal is authorized and audited like any other.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -18,7 +18,7 @@ use crate::config::Identity;
 
 /// The lifetime of a certificate from `renew-certificate`. A node that starts with one renews it at once.
 pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
-/// The pause between two tries doubles from the first to the second.
+/// The pause between attempts doubles from `RETRY_MIN` to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -83,12 +83,12 @@ pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (begin, end) = (credentials.not_before(), credentials.not_after());
     let half = begin + end.duration_since(begin).unwrap_or_default() / 2;
-    // A certificate is backdated, so one that lasts only hours is past its half when it is issued.
+    // Certificates are backdated, so one that lasts only hours is already past half of its lifetime when issued.
     let earliest = credentials.issued() + end.duration_since(credentials.issued()).unwrap_or_default() / 3;
     half.max(earliest).duration_since(now).unwrap_or_default()
 }
 
-/// Waits, and asks whether the CA has changed. The answer "no" also records that this node has caught up.
+/// Waits, then asks the API whether the CA has changed. If it has not, the call records that this node has caught up.
 async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
     tokio::time::sleep(pause).await;
     let check = async {
@@ -118,7 +118,7 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let trusted = std::fs::read_to_string(&identity.ca)?;
     let roots = bundle::updated(&trusted, &chain);
     let renewed = Credentials::from_pem(&chain, &request.key_pem, &roots)?;
-    // Before the roots are in use: a node that could not save them must not count as caught up.
+    // Save the roots before using them: a node that could not save them must not count as caught up.
     if roots != trusted {
         files::write(&identity.ca, roots.as_bytes())?;
     }
@@ -127,8 +127,8 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     Ok(())
 }
 
-/// Puts a chain and its key in place of the old ones. Both drafts are on the disk before the first rename,
-/// so that `finish` can complete what a crash cut in two.
+/// Replaces the chain and its key. Both drafts are written before the first rename, so that `finish` can complete a
+/// swap that a crash interrupted.
 pub fn swap(identity: &Identity, chain: &str, key: &str) -> std::io::Result<()> {
     files::write(&draft(&identity.cert), chain.as_bytes())?;
     files::write(&draft(&identity.key), key.as_bytes())?;
@@ -136,13 +136,13 @@ pub fn swap(identity: &Identity, chain: &str, key: &str) -> std::io::Result<()> 
     files::rename(&draft(&identity.cert), &identity.cert)
 }
 
-/// Completes or forgets a swap that a crash interrupted.
+/// Completes or discards a swap that a crash interrupted.
 pub fn finish(identity: &Identity) -> std::io::Result<()> {
     let (cert, key) = (draft(&identity.cert), draft(&identity.key));
     if !cert.exists() {
         return Ok(());
     }
-    // With the new key already in its place, the new chain is the one that fits.
+    // If the draft chain matches the key, the key was already replaced, and only the chain's rename is left.
     let fits = Credentials::from_files(&cert, &identity.key, &identity.ca).is_ok();
     if fits {
         return files::rename(&cert, &identity.cert);

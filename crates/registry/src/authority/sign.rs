@@ -12,10 +12,10 @@ use super::{Authority, ISSUING_KEY, IssueError};
 use crate::keys::KeyProvider;
 use reeve_consensus::ReadConsistency;
 
-/// A leader that cannot confirm itself for so long is none.
+/// The timeout for confirming leadership.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is to be signed, on its way to the leader.
+/// A request to the leader to sign a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SigningRequest {
@@ -53,7 +53,7 @@ impl SigningRequest {
 }
 
 impl Authority {
-    /// Signs, once leadership is confirmed and the State is no older than the question.
+    /// Signs after a linearizable read, which confirms leadership and that the State is current.
     pub async fn sign(&self, order: &SigningRequest) -> Result<String, IssueError> {
         let read = self.consensus.read(ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
@@ -70,7 +70,7 @@ impl Authority {
     }
 }
 
-/// Opens the issuing key for this one signature; it is wiped on the way out.
+/// Decrypts the issuing key, signs one certificate, and wipes the key.
 pub(super) fn issue(
     root: &dyn KeyProvider,
     state: &State,
@@ -92,12 +92,13 @@ pub(super) fn issue(
     );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
-    // Whoever was let in anew by a clock that was ahead of this one needs a certificate from after that.
+    // A certificate must not predate its principal's re-enrollment, which a faster clock may have stamped.
     let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
     let issued = match sign(issuer) {
-        // The cluster was down when the renewal was due. Its nodes need certificates to elect the leader that renews.
+        // The cluster was down when the issuing CA was due for renewal. Sign with a temporary one, because the nodes
+        // need certificates to elect the leader that renews it.
         Err(ca::Error::Expired) if state.ca.root_key.is_some() => {
             let above = super::ca::stored_root(root, state).map_err(|error| refused(&error))?;
             ca::issuing_for(&above, &cluster.name, now, ttl)
@@ -109,7 +110,7 @@ pub(super) fn issue(
     Ok(issued.map_err(|error| refused(&error))?.chain_pem)
 }
 
-/// Only a principal in good standing gets a certificate, and only of its own kind.
+/// Checks that the principal is known and not revoked, and that the usage fits its kind.
 fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), IssueError> {
     let fits = match usage {
         RequestedUsage::Node { .. } => matches!(id.kind(), Kind::Node(_)),
@@ -120,7 +121,7 @@ fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), 
         return Err(IssueError::Refused(format!("{id} may not hold a certificate of this kind")));
     }
     match state.principals.get(&id.to_string()) {
-        // At a first sign-in. The certificate is useless until the session that names it is committed.
+        // This is a first sign-in. The certificate is useless until the session that names it is committed.
         None if matches!(id.kind(), Kind::Sso(_)) => Ok(()),
         None => Err(IssueError::Refused(format!("{id} is not a principal of this cluster"))),
         Some(known) if known.revoked => Err(IssueError::Refused(format!("{id} was revoked"))),

@@ -46,7 +46,7 @@ fn hosts() -> Vec<String> {
 }
 
 #[test]
-fn the_roots_key_bridges_an_issuing_ca_that_expired_while_the_cluster_was_down() {
+fn the_root_key_signs_a_temporary_ca_if_the_issuing_ca_has_expired() {
     let mut cluster = founded();
     let then = SystemTime::now() - 2 * ca::ISSUING_TTL;
     let root = ca::root("hospital", then).unwrap();
@@ -67,7 +67,7 @@ fn the_roots_key_bridges_an_issuing_ca_that_expired_while_the_cluster_was_down()
 }
 
 #[test]
-fn each_kind_gets_its_own_certificates_and_no_other() {
+fn a_principal_gets_only_the_usage_that_fits_its_kind() {
     let founded = founded();
     let (chain, request) = founded.issue("spiffe://hospital/node/1", Usage::Node { hosts: hosts() }).unwrap();
     let credentials =
@@ -84,7 +84,7 @@ fn each_kind_gets_its_own_certificates_and_no_other() {
 }
 
 #[test]
-fn a_revoked_principal_gets_none() {
+fn a_revoked_principal_gets_no_certificate() {
     let mut founded = founded();
     principal::revoke(&mut founded.state, "spiffe://hospital/svc/ehr").unwrap();
     let refused = founded.issue("spiffe://hospital/svc/ehr", Usage::Client).err().unwrap();
@@ -92,15 +92,15 @@ fn a_revoked_principal_gets_none() {
 }
 
 #[test]
-fn the_issuing_key_opens_only_under_the_right_root_key() {
+fn the_issuing_key_decrypts_only_with_the_right_root_key() {
     let mut founded = founded();
     founded.root = RootKey::new(&[8; 32]);
     assert!(founded.issue("spiffe://hospital/svc/ehr", Usage::Client).is_err());
 }
 
-/// Whatever rename a crash fell between, chain and key fit again after `finish`.
+/// After a crash at any step, `finish` leaves a chain and a key that match.
 #[test]
-fn a_swap_that_a_crash_cut_in_two_is_finished_or_forgotten() {
+fn an_interrupted_swap_is_completed_or_discarded() {
     let founded = founded();
     let usage = || Usage::Node { hosts: hosts() };
     for crashed_after in 0..=4 {

@@ -15,13 +15,13 @@ use crate::authority::seal_new_key;
 use crate::keys::KeyProvider;
 use reeve_consensus::mutant::Mutant;
 
-/// Files in one folder, and the longest of them.
+/// The most files in one folder. `FILE_BYTES_MAX` limits the size of each.
 const FILES_MAX: usize = 10_000;
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// How files of records end.
+/// The extension of record files.
 const EXTENSION: &str = "records";
 
-/// What came out of a folder of such files.
+/// The records read from a folder.
 #[derive(Debug, Default)]
 pub struct AgentRecords {
     pub files: u64,
@@ -29,11 +29,11 @@ pub struct AgentRecords {
     pub refused: Vec<RejectedRecord>,
 }
 
-/// One record that is not believed, or a file that cannot be read.
+/// A record that failed verification, or a file that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RejectedRecord {
     pub file: String,
-    /// Whom it is about, as it says itself; empty when it cannot be read.
+    /// The subject that the record claims. Empty if the record cannot be read.
     pub subject: String,
     pub revision: u64,
     pub why: String,
@@ -96,7 +96,7 @@ fn hear(
     Ok(())
 }
 
-/// The statement, if a node of this cluster said it that had not been removed before.
+/// Returns the statement if it was signed by a node of this cluster that had not been removed by then.
 fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
@@ -104,7 +104,7 @@ fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> R
     let (statement, node) = verifier.open_stored(signed).map_err(|error: Error| error.to_string())?;
     let principal = format!("spiffe://{}/node/{node}", state.cluster.name);
     match state.principals.get(&principal) {
-        // A node that was taken off the roll has nothing to say of what came later.
+        // A removed node's signature does not count for revisions after its removal.
         Some(known) if known.revoked && statement.revision > known.modified => {
             Err(format!("it was signed by node {node}, which was removed at revision {}", known.modified))
         }
@@ -122,7 +122,7 @@ fn refused(file: &str, signed: &SignedRecord, why: String) -> RejectedRecord {
     }
 }
 
-/// Keys for the audit records of tenants that come back: the old ones were never handed out.
+/// Generates audit keys for tenants that are restored from agents' records. Agents never had the old keys.
 pub fn audit_keys(
     statements: &[Statement],
     root: &dyn KeyProvider,

@@ -17,20 +17,20 @@ use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
 use crate::keys::{self, KeyProvider};
 
-/// What was found to be right.
+/// The result of a successful verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VerifyReport {
     pub bytes: u64,
     pub blocks: u64,
-    /// SHA-256 over the file up to its last block, which holds it.
+    /// The SHA-256 of the file, excluding the last block, which stores this sum.
     pub sum: String,
-    /// Which root key opens it.
+    /// The id of the root key that decrypts the file.
     pub root_key: String,
-    /// Nothing but structure and sums was checked when there is none: the root key was not given.
+    /// `None` if no root key was given. Then only the structure and the checksums were verified.
     pub inside: Option<BackupContents>,
 }
 
-/// What is in it.
+/// A summary of the decrypted contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupContents {
     #[serde(flatten)]
@@ -39,7 +39,7 @@ pub struct BackupContents {
     pub records: u64,
 }
 
-/// Checks a whole file. `take` is given each change, in order; without the root key there is nothing to give.
+/// Verifies a file. If the root key is given, also passes each change to `take`, in order.
 pub fn check(
     from: impl Read,
     root: Option<&dyn KeyProvider>,
@@ -71,14 +71,14 @@ pub fn check(
     Ok((report, state))
 }
 
-/// Opens a file to be read.
+/// Opens a file for buffered reading.
 pub fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
     let file = File::open(path).map_err(|error| BackupError::file(path, error))?;
     Ok(BufReader::with_capacity(1 << 20, file))
 }
 
 fn key_frame(frame: &Frame) -> Result<KeyFrame, BackupError> {
-    /// What every format begins with, whatever follows.
+    /// The field that every format version starts with.
     #[derive(Deserialize)]
     struct FormatPrefix {
         format: u32,
@@ -166,7 +166,7 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// The archive as it goes by: no revision is missing, and each shard's chain leads to the head that State has.
+/// Verifies changes as they are read: no revision is missing, and each shard's chain ends at its head in the State.
 struct ChainVerifier {
     next: Revision,
     leaps: BTreeMap<Revision, Revision>,

@@ -4,14 +4,14 @@ use std::io::{self, Write};
 
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Gathers what is written, and gives it on in pieces of one size; the last one is what is left.
+/// Buffers writes, and passes them on in chunks of equal size. The last chunk may be smaller.
 pub struct ChunkWriter<F> {
     give: F,
     piece: Vec<u8>,
 }
 
 impl<F: FnMut(Vec<u8>) -> io::Result<()>> ChunkWriter<F> {
-    /// For one who waits for each piece until it is taken.
+    /// `give` is called with each chunk, and may block.
     pub fn new(give: F) -> ChunkWriter<F> {
         ChunkWriter { give, piece: Vec::with_capacity(PIECE_BYTES) }
     }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_have_one_size_but_the_last_and_nothing_is_lost() {
+    fn all_chunks_but_the_last_have_equal_size_and_no_byte_is_lost() {
         let mut given = Vec::new();
         let mut pieces = ChunkWriter::new(|piece| {
             given.push(piece);

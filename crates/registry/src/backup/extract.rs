@@ -1,6 +1,6 @@
 //! Makes a backup from the data directory of one stopped node, when no other node is left.
 //!
-//! The folder is read from a copy: opening a log or a store may mend it, and it may be the last one there is.
+//! It works on a copy: opening a log or a store may repair it in place, and this may be the cluster's last data.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,16 +15,16 @@ use crate::keys::{KeyRing, open_or_make, saved};
 use crate::node::ArchiveCipher;
 use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 
-/// What was found in a survivor's folder.
+/// A summary of the data found in the surviving node's folder.
 pub struct ExtractReport {
     pub header: Header,
-    /// How far its node once held the log, when all of the folder was rolled back since.
+    /// If the whole folder was rolled back, how far the node's log had reached before that.
     pub rolled_back_from: Option<u64>,
-    /// What its log ends before, by the folder's own mark.
+    /// Entries that the folder's durable mark records, but that its log lacks.
     pub missing: Option<MissingEntries>,
 }
 
-/// Writes a backup of everything that a survivor's folder holds, also what it does not know to be committed.
+/// Writes a backup of everything in a surviving node's folder, including entries not known to be committed.
 pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractReport, BackupError> {
     let root = saved::load(root_key, data_dir)?;
     let survivor = SurvivingNode::take(data_dir)?;
@@ -60,7 +60,7 @@ fn write(
         let why = "it holds no state: this node never caught up with its cluster";
         return Err(BackupError::Odd(why.to_owned()));
     }
-    // The log may end with a change of keys that the node had yet to follow.
+    // The log may end with a key rotation that the node had not applied to its own key ring yet.
     if let Some(ring) =
         state.keys.ring.as_ref().filter(|ring| Some(ring.generation) > root.ring().map(|own| own.generation))
     {
@@ -89,14 +89,14 @@ fn write(
     Ok((header, missing))
 }
 
-/// A folder beside the file, which goes away with this.
+/// A temporary folder next to the output file. It is deleted on drop.
 struct ScratchDir(PathBuf);
 
 impl ScratchDir {
     fn begin(file: &Path) -> Result<ScratchDir, BackupError> {
         let path = file.with_extension("work");
         fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-        // Not one that is there already: it may be somebody's.
+        // Fail if the folder exists: it may hold the user's files, and would be deleted on drop.
         fs::create_dir(&path).map_err(|error| BackupError::file(&path, error))?;
         Ok(ScratchDir(path))
     }

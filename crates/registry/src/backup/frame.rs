@@ -1,4 +1,4 @@
-//! Frames: kind, length, CRC-32C, body. The last one is the sum over all before it, and nothing follows.
+//! Reads and writes a backup's frames: kind, length, CRC-32C and body. The last frame holds the SHA-256 of the rest.
 
 use std::io::{self, Read, Write};
 
@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::BackupError;
 
 pub(super) const MAGIC: &[u8; 8] = b"REEVEBK1";
-/// The longest body; a longer one is damage.
+/// The maximum length of a body. A larger length means that the file is damaged.
 const BODY_MAX: usize = 64 << 20;
 
 /// What a frame holds.
@@ -45,13 +45,13 @@ impl FrameKind {
         all.into_iter().find(|kind| kind.byte() == byte)
     }
 
-    /// What a body is sealed for: the same bytes do not open as another frame, or at another place.
+    /// The associated data of a frame's body, so that it cannot be decrypted as another kind or at another position.
     pub(super) fn aad(self, number: u64) -> Vec<u8> {
         format!("backup/{number}/{}", char::from(self.byte())).into_bytes()
     }
 }
 
-/// Over number, kind and length as well: a frame that was moved or cut differently does not fit.
+/// A frame's checksum. It also covers the number, kind and length, so that a moved or resized frame is detected.
 fn sum_of(number: u64, head: &[u8; 5], body: &[u8]) -> u32 {
     let sum = crc32c::crc32c(&number.to_be_bytes());
     crc32c::crc32c_append(crc32c::crc32c_append(sum, head), body)
@@ -93,7 +93,7 @@ impl<W: Write> FrameWriter<W> {
         Ok(())
     }
 
-    /// Ends the file; gives back its sum.
+    /// Writes the last frame, and returns the file's SHA-256.
     pub(super) fn end(mut self) -> io::Result<[u8; 32]> {
         let sum: [u8; 32] = self.sum.clone().finalize().into();
         self.put(FrameKind::Sum, &sum)?;
@@ -102,11 +102,11 @@ impl<W: Write> FrameWriter<W> {
     }
 }
 
-/// One frame, where it was found.
+/// A frame, and its position in the file.
 pub(super) struct Frame {
     pub(super) kind: FrameKind,
     pub(super) number: u64,
-    /// Its first byte in the file.
+    /// The offset of its first byte.
     pub(super) at: u64,
     pub(super) body: Vec<u8>,
 }
@@ -117,13 +117,13 @@ impl Frame {
     }
 }
 
-/// Reads frames, and believes none whose checksum does not match.
+/// Reads frames, and verifies each one's checksum.
 pub(super) struct FrameReader<R> {
     from: R,
     sum: Sha256,
     number: u64,
     at: u64,
-    /// The sum over the file, once its end was read.
+    /// The file's SHA-256, once the last frame has been read.
     ended: Option<[u8; 32]>,
 }
 
@@ -154,7 +154,7 @@ impl<R: Read> FrameReader<R> {
         self.at
     }
 
-    /// The sum over the file, once its end was read.
+    /// The file's SHA-256, once the last frame has been read.
     pub(super) fn sum(&self) -> Option<[u8; 32]> {
         self.ended
     }
@@ -170,7 +170,7 @@ impl<R: Read> FrameReader<R> {
         })
     }
 
-    /// The next frame; none at the end, once the sum over the file was found right.
+    /// Reads the next frame. At the end, verifies the file's SHA-256 and returns `None`.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, BackupError> {
         if self.ended.is_some() {
             return Ok(None);

@@ -1,14 +1,14 @@
-//! Backups of the registry itself: one file that holds State at one revision and the whole archive behind it.
+//! Backups of the registry itself: one file that holds the State at one revision, and the archive up to that revision.
 //!
 //! ```text
-//! published State + archive ─► save ─► a stream of the API, or the shelf (scheduled, the leader's)
+//! published State + archive ─► save ─► an API stream, or the backup store (scheduled, on the leader)
 //! a survivor's folder ─► extract ─► the same file ─► check ─► restore ─► the first node of a new cluster
 //! ```
 //! ```text
 //! magic | key | header | state* | changes* | foot | sum          each a frame: kind, length, crc32c, body
 //! ```
-//! Header, state, changes and foot are sealed under a key drawn for this one file, which the root key wraps: without
-//! the root key a copy says nothing but how long it is. The sum is SHA-256 over all before it.
+//! The header, state, changes and footer are encrypted with a key generated for this file, which the root key wraps.
+//! Without the root key, a file reveals only its size. The sum is the SHA-256 of everything before it.
 
 mod agent_records;
 mod check;
@@ -41,57 +41,57 @@ pub use save::{BackupSource, header, save};
 use crate::archive::ArchiveError;
 use crate::keys;
 
-/// The layout that is written today.
+/// The current file format.
 pub const FORMAT: u32 = 1;
 
-/// What a file says of itself, to those who hold the root key.
+/// A backup's metadata. It is encrypted, like the contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
     pub format: u32,
-    /// The layout of log entries whose State this is.
+    /// The format of the log entries that produced this State.
     pub entry_format: u16,
-    /// The program that wrote it.
+    /// The version of the program that wrote the backup.
     pub program: String,
-    /// The node that wrote it.
+    /// The node that wrote the backup.
     pub node: u64,
     pub cluster: String,
     pub cluster_id: String,
     pub cluster_version: u32,
     pub revision: u64,
     pub tenants: u64,
-    /// Revisions in the archive behind it.
+    /// The number of archived changes in the backup.
     pub changes: u64,
     /// When it was written, in milliseconds since 1970.
     pub saved_ms: u64,
     pub state_hash: [u8; 32],
 }
 
-/// Why a backup cannot be written, or not be believed.
+/// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Bytes were changed, lost or added.
     #[error("block {block} (byte {at}) is damaged: {why}; use another copy")]
     Damaged { block: u64, at: u64, why: String },
-    /// It does not begin like one.
+    /// The file does not start like a backup.
     #[error("this is not a registry snapshot: {0}")]
     NoSnapshot(String),
-    /// Written by a program of another age.
+    /// The file has a format that this release does not support.
     #[error("it has format {found}, and this program reads format {FORMAT}; use a newer reeve-registry")]
     Format { found: u32 },
-    /// Sealed under another key.
+    /// The file was encrypted with another root key.
     #[error(
         "it was encrypted with root key {sealed}, but the given root key is {given}; use the root.key of \
          the cluster it was saved from, or its recovery key"
     )]
     WrongKey { sealed: String, given: String },
-    /// All bytes are as written, and what they say does not hold together.
+    /// The checksums are valid, but the contents are inconsistent.
     #[error("its contents are inconsistent: {0}; use another copy")]
     Odd(String),
-    /// An audit chain in it is not whole.
+    /// An audit chain in the backup is broken.
     #[error("an audit chain in it is broken: {0}; use another copy")]
     Chain(#[from] ChainBreak),
-    /// A file or folder failed.
+    /// An operation on a file or folder failed.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
     #[error("it cannot be written or read: {0}")]

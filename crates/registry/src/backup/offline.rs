@@ -74,7 +74,7 @@ pub struct SnapshotSource {
     settings: Option<PathBuf>,
 }
 
-/// Why it cannot be done.
+/// Why an offline command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -104,7 +104,7 @@ impl From<crate::keys::Error> for Error {
 }
 
 impl SnapshotSource {
-    /// What it names in a store; none when it is a file of this machine.
+    /// Finds the backup that the URL names. Returns `None` if the source is a local file.
     async fn source(&self) -> Result<Option<StoredBackup>, Error> {
         let Some(url) = self.file.to_str().filter(|text| Location::is_url(text)) else {
             return Ok(None);
@@ -115,7 +115,7 @@ impl SnapshotSource {
     }
 }
 
-/// Does it; the result is one object of JSON.
+/// Runs the command, and returns its result as a JSON object.
 pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
     match verb {
         OfflineCommand::Verify { from, root_key } => {
@@ -165,7 +165,7 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
     }
 }
 
-/// A copy beside the folder that is made, sealed as it is; it goes away with this.
+/// A downloaded backup, still encrypted, next to the output folder. It is deleted on drop.
 struct DownloadedFile(PathBuf);
 
 impl DownloadedFile {

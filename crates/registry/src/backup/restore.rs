@@ -27,57 +27,57 @@ use reeve_consensus::mutant::Mutant;
 use reeve_consensus::plant;
 use reeve_consensus::release;
 
-/// What is to be made.
+/// The inputs of a restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     pub file: PathBuf,
-    /// What the sum of the file must be, when somebody knows.
+    /// The file's expected SHA-256, if it is known.
     pub sum: Option<String>,
     pub root_key: PathBuf,
-    /// Must not be there yet.
+    /// The folder to create. It must not exist.
     pub out: PathBuf,
     pub api_address: String,
     pub peer_address: String,
-    /// A person's name.
+    /// The name of the new cluster's admin.
     pub admin: String,
-    /// A folder with the records that agents gave out.
+    /// A folder with the records that agents exported.
     pub records: Option<PathBuf>,
 }
 
-/// What was made.
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RestoreReport {
     pub cluster: String,
-    /// The new one.
+    /// The id of the new cluster.
     pub cluster_id: String,
     pub node_id: u64,
-    /// What the new cluster begins at.
+    /// The new cluster's first revision.
     pub revision: u64,
-    /// What the backup held.
+    /// The backup's revision.
     pub from_revision: u64,
     pub from_cluster_id: String,
     pub saved_ms: u64,
     pub tenants: u64,
     pub records: u64,
-    /// Operations that go on where they were.
+    /// The number of unfinished operations, which the new cluster resumes.
     pub open_operations: u64,
     pub admin: String,
-    /// What agents' records said, when some were given.
+    /// The result of merging agents' records, if any were given.
     pub heard: Option<MergeReport>,
 }
 
-/// What came of agents' records.
+/// The result of merging agents' records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MergeReport {
     pub files: u64,
     pub records: u64,
     pub verdicts: Vec<MergeVerdict>,
     pub refused: Vec<RejectedRecord>,
-    /// Tenants of the backup that no record speaks of, and no agent that should know them was heard.
+    /// The number of tenants in the backup that no record mentions, and whose group's agents supplied no records.
     pub unsaid: u64,
 }
 
-/// What became of one tenant or group.
+/// What the merge did with one tenant or group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MergeVerdict {
     pub subject: String,
@@ -100,7 +100,7 @@ impl MergeVerdict {
     }
 }
 
-/// Makes it. What is left after a failure is good for nothing.
+/// Creates the new node's folder. After a failure, the folder's contents are unusable.
 pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupError> {
     if order.out.exists() {
         return Err(BackupError::file(&order.out, "it already exists; name another folder"));
@@ -205,7 +205,7 @@ fn restore_state(
     Ok(restored)
 }
 
-/// All that the backup holds, and the restore itself, on the disk.
+/// Writes the backup's changes, and those of the restore itself, to the new archive, and flushes it.
 fn fill_archive(
     data_dir: &Path,
     sealer: &reeve_storage::envelope::EnvelopeKey,
@@ -250,7 +250,7 @@ fn certify(
     Ok(())
 }
 
-/// The names a node's certificate carries: the hosts it is advertised under.
+/// The hosts of the advertised addresses, for the node's certificate.
 fn hosts(addresses: &[&str]) -> Result<Vec<String>, BackupError> {
     let mut hosts = Vec::new();
     for address in addresses {

@@ -16,23 +16,23 @@ use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
 use crate::keys::KeyProvider;
 
-/// Where the key of one file is sealed to.
+/// The associated data of a file's wrapped key.
 pub(super) const KEY_AAD: &str = "backup_key";
-/// Plain bytes in a block, about.
+/// The approximate size of a block before encryption.
 const BLOCK_BYTES: usize = 512 << 10;
 
-/// What opens a file.
+/// The first frame, which holds the file's wrapped key.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct KeyFrame {
     pub(super) format: u32,
     pub(super) key: Sealed,
-    /// Has the root key of `key`. Left out until the cluster's keys are first changed.
+    /// The key ring with the root key that wraps `key`. Omitted until the cluster's keys are first changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ring: Option<std::sync::Arc<reeve_domain::cluster::keys::Ring>>,
 }
 
-/// How much is in it: a file that was cut between two blocks is found out.
+/// The totals of the contents, to detect a file that was truncated between two blocks.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Footer {
@@ -41,16 +41,16 @@ pub(super) struct Footer {
     pub(super) records: u64,
 }
 
-/// What is to be copied.
+/// The data to back up.
 pub struct BackupSource<'a> {
     pub state: &'a State,
-    /// Gives the changes from a revision on, in order; none when there are none.
+    /// Returns the next changes starting at a revision, in order. The list is empty if there are no more.
     pub changes: &'a mut dyn FnMut(Revision) -> Result<Vec<Change>, BackupError>,
-    /// Hears how many changes were written so far.
+    /// Called with the number of changes written so far.
     pub on_progress: &'a mut dyn FnMut(u64),
 }
 
-/// What a file of this State will say of itself.
+/// The header for a backup of this State.
 pub fn header(state: &State, node: u64, now: SystemTime) -> Header {
     let never: u64 =
         state.leaps.iter().map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0).sum();
@@ -71,7 +71,7 @@ pub fn header(state: &State, node: u64, now: SystemTime) -> Header {
     }
 }
 
-/// Writes all of it; gives back the sum over the file.
+/// Writes the backup, and returns the file's SHA-256.
 pub fn save(
     to: impl Write,
     root: &dyn KeyProvider,
@@ -106,7 +106,7 @@ fn put_changes<W: Write>(
     while next <= last {
         let changes = (copy.changes)(next)?;
         let Some(end) = changes.last().map(|change| change.revision) else {
-            // A leap may be all that is left, and it holds nothing.
+            // The remaining revisions may all have been skipped by a restore, and so have no changes.
             break;
         };
         for change in changes.iter().filter(|change| change.revision <= last) {
@@ -131,7 +131,7 @@ pub(super) fn pack<T: Serialize>(value: &T) -> Result<Vec<u8>, BackupError> {
     rmp_serde::to_vec_named(value).map_err(|error| BackupError::Io(io::Error::other(error)))
 }
 
-/// Frames whose bodies are sealed.
+/// Writes frames with encrypted bodies.
 struct EncryptingWriter<W> {
     frames: FrameWriter<W>,
     sealer: EnvelopeKey,
@@ -144,7 +144,7 @@ impl<W: Write> EncryptingWriter<W> {
     }
 }
 
-/// Cuts what is written into blocks.
+/// Splits its input into blocks.
 struct BlockWriter<'a, W> {
     out: &'a mut EncryptingWriter<W>,
     block: Vec<u8>,

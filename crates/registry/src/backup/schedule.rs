@@ -22,19 +22,19 @@ use crate::node::context::NodeContext;
 use crate::policy::{self, SNAPSHOT_KEEP};
 use crate::telemetry::BackupFailure;
 
-/// Between two looks at what is due, at the most.
+/// The longest interval between checks for a due backup.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const POLLS_PER_PERIOD: u32 = 4;
-/// After failures the looks are rarer, up to this many times.
+/// After failures, the interval between checks grows by at most this factor.
 const PAUSE_MAX: u32 = 4;
 /// The first pause of a node that has not listed the store since it started. It doubles with each failure.
 const STARTUP_PAUSE: Duration = Duration::from_millis(500);
-/// Further ahead of this clock no backup can be of.
+/// How far in the future a stored backup may be dated before that is an error.
 const AHEAD_MAX_MS: u64 = 3_600_000;
-/// A proposal that takes longer is made anew the next time.
+/// The timeout of a proposal. The next round proposes again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why there is no new backup.
+/// Why a scheduled backup failed.
 #[derive(Debug, thiserror::Error)]
 enum ScheduleError {
     #[error(transparent)]
@@ -56,7 +56,7 @@ impl ScheduleError {
     }
 }
 
-/// Runs until told to stop; without a schedule, not at all.
+/// Runs until `stop` is cancelled. Returns at once if no backups are scheduled.
 pub async fn run(node: NodeContext, settings: Backup, stop: CancellationToken) {
     let every = Duration::from_millis(settings.every_ms);
     node.metrics.backup_every_seconds.set(every.as_secs() as i64);
@@ -94,12 +94,12 @@ pub async fn run(node: NodeContext, settings: Backup, stop: CancellationToken) {
     }
 }
 
-/// Until the next look, after so many failures without a success.
+/// The pause before the next check, after `failed` consecutive failures.
 fn pause(poll_interval: Duration, failed: u32) -> Duration {
     poll_interval * failed.clamp(1, PAUSE_MAX)
 }
 
-/// A node that has just started may still be replaying its log, and the store may be starting too.
+/// A shorter pause for a node that has just started: it may still be replaying its log, or the store may be starting.
 fn startup_pause(poll_interval: Duration, failed: u32) -> Duration {
     let doubled = STARTUP_PAUSE.saturating_mul(2_u32.saturating_pow(failed));
     doubled.min(pause(poll_interval, failed))
@@ -126,7 +126,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
         debug!("backup postponed: the archive is not complete yet");
         return Ok(());
     }
-    // Whoever believes to lead and does not must not act on it.
+    // Confirm leadership first: a deposed leader may not know yet that it was replaced.
     let Ok(permit) = policy::for_controller(&node.consensus).await else {
         debug!("backup postponed: leadership is not confirmed");
         return Ok(());
@@ -158,7 +158,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     tell(node, seen.newest());
     let gone = store.tidy(&seen, settings.keep, oldest(settings)).await?;
     let swept = store.sweep_uploads(&seen).await.unwrap_or_else(|error| {
-        // The backup is kept all the same.
+        // The backup has succeeded anyway.
         warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");
         0
     });
@@ -175,7 +175,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     Ok(())
 }
 
-/// A backup of a time to come, made by a node whose clock was wrong, would keep others from being made.
+/// Refuses a backup dated in the future. A node with a wrong clock can write one, and it would block later backups.
 fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     match newest {
         Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(StoreError::new(
@@ -190,14 +190,14 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     }
 }
 
-/// The time of a slot stands for all that was there before it.
+/// Exports the time of the newest backup. It uses the slot's start, because the backup holds everything before that.
 fn tell(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     node.metrics.backup_last_success.set((newest / 1_000) as i64);
     node.metrics.backup_store_listed.store(true, Ordering::Release);
 }
 
-/// Before it, only the newest stays.
+/// The retention cutoff. Older backups are deleted, except the newest one.
 fn oldest(settings: &Backup) -> Slot {
     match settings.keep_ms {
         0 => Slot(0),
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_of_a_time_to_come_is_told() {
+    fn a_backup_dated_in_the_future_is_an_error() {
         let now = 10 * AHEAD_MAX_MS;
         assert_eq!(has_come(None, now), Ok(()));
         assert_eq!(has_come(Some(Slot(now + AHEAD_MAX_MS)), now), Ok(()));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_are_rarer_after_failures_and_never_rare() {
+    fn the_pause_grows_after_failures_up_to_a_limit() {
         let poll_interval = Duration::from_secs(30);
         let pauses = [0, 1, 2, 4, 900].map(|failed| pause(poll_interval, failed).as_secs());
         assert_eq!(pauses, [30, 30, 60, 120, 120]);

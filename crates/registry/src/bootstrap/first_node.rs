@@ -1,6 +1,6 @@
 //! Creates the cluster on its first node, once, from the file that `reeve cluster init` wrote.
 //!
-//! A crash at any point is safe: the file stays until the cluster is founded, and founding twice is refused.
+//! A crash at any point is safe: the file stays until the cluster exists, and a second bootstrap is refused.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use reeve_consensus::{Consensus, ForwardedProposal};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the first node is told.
+/// The contents of `bootstrap.json`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bootstrap {
@@ -40,13 +40,13 @@ pub struct Bootstrap {
     pub node_id: u64,
     pub api_address: String,
     pub peer_address: String,
-    /// Over all of it. Programs of before wrote none.
+    /// The checksum of all other fields. Older releases wrote none.
     #[serde(default)]
     crc32c: Option<u32>,
 }
 
 impl Bootstrap {
-    /// As init writes it: each field and each region's two names, a zero byte behind each.
+    /// Computes the checksum as `cluster init` does: over each field and each region's two names, each zero-terminated.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [
@@ -73,7 +73,7 @@ fn wiped<'de, D: Deserializer<'de>>(from: D) -> Result<Zeroizing<String>, D::Err
     String::deserialize(from).map(Zeroizing::new)
 }
 
-/// A region to begin with.
+/// One of the cluster's initial regions.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapRegion {
@@ -81,12 +81,12 @@ pub struct BootstrapRegion {
     display_name: String,
 }
 
-/// Where it lies.
+/// The path of the bootstrap file.
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("bootstrap.json")
 }
 
-/// Reads it, when this is a first node's first life.
+/// Reads the bootstrap file. Only a first node has one, and only until the cluster is created.
 pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     let path = path(data_dir);
     if !path.exists() {
@@ -106,7 +106,7 @@ pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     Ok(Some(read))
 }
 
-/// Founds the cluster, then wipes the file: the issuing key lies sealed in State from now on.
+/// Creates the cluster, then wipes the file, because the State now holds the issuing key, encrypted.
 pub async fn found(
     consensus: &Consensus,
     root: &dyn KeyProvider,
@@ -176,11 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn each_bit_of_what_a_cluster_begins_with_is_missed_by_name() {
+    fn a_flipped_bit_in_the_bootstrap_file_is_harmless_or_reported() {
         let folder = tempfile::tempdir().unwrap();
         let file = path(folder.path());
         std::fs::write(&file, text("")).unwrap();
-        // As programs of before wrote it.
+        // Older releases wrote no checksum.
         let sum = read(folder.path()).unwrap().unwrap().sum();
         let whole = text(&format!(",\n  \"crc32c\": {sum}")).into_bytes();
         std::fs::write(&file, &whole).unwrap();
@@ -190,7 +190,9 @@ mod tests {
             odd[at] ^= 1 << bit;
             std::fs::write(&file, odd).unwrap();
             match read(folder.path()) {
-                Ok(read) => assert_eq!(read.unwrap().sum(), sum, "byte {at} bit {bit}: it was believed"),
+                Ok(read) => {
+                    assert_eq!(read.unwrap().sum(), sum, "byte {at} bit {bit}: the damage was accepted")
+                }
                 Err(error) => {
                     assert!(format!("{error:#}").contains("bootstrap.json"), "byte {at} bit {bit}: {error:#}")
                 }

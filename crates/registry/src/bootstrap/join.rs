@@ -1,8 +1,9 @@
 //! Gets a new node's first certificate from any member with a join token, over TLS that the token pins.
 //!
-//! A node that comes back as a new one shows the certificate that it had instead.
+//! A node that rejoins under a new id authenticates with its old certificate instead.
 //!
-//! Key and request are on disk before they are shown, so that a lost answer is fetched by asking again.
+//! The key and the signing request are saved before the request is sent, so that it can be repeated if the response
+//! is lost.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,17 +29,17 @@ use reeve_consensus::release;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Key and request, in the data folder until the answer is there.
+/// The files of the key and the signing request. They stay in the data folder until the join completes.
 pub const REQUEST: [&str; 2] = ["join.key", "join.csr"];
 
-/// Who this node is from now on.
+/// The result of a join.
 pub struct JoinOutcome {
     pub id: u64,
-    /// The nodes that were on the roll then.
+    /// The ids of the cluster's members at that time.
     pub roll: Vec<u64>,
 }
 
-/// Holds to it what can be held before anybody is asked.
+/// Runs the checks that need no other node.
 pub fn check(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     read_token(config, token_file).map(drop)
 }
@@ -52,7 +53,7 @@ fn read_token(config: &Config, token_file: &Path) -> anyhow::Result<JoinToken> {
     Ok(token)
 }
 
-/// Somebody must be there to be asked.
+/// Checks that at least one seed is configured.
 pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
     if config.seeds.api.is_empty() {
         bail!(
@@ -63,7 +64,7 @@ pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A quorum must be there without this node, still know it, and take its word.
+/// Checks that the other nodes have a quorum, and still accept this node's old certificate.
 pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Result<()> {
     let request = GetClusterRequest {
         read: Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) }),
@@ -74,13 +75,15 @@ pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Resu
     Ok(())
 }
 
-/// Joins, and says under which id.
+/// Joins the cluster, and returns this node's new id.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<JoinOutcome> {
     join_if(config, token_file, None, |_| Ok(())).await
 }
 
-/// The same, unless the id that came back is none to take. Nothing of it is on the disk before that is decided. A node
-/// that shows its former identity needs no token but its own, and gives that id up.
+/// Like `join`, but `accept` may reject the new id before anything from the response is saved.
+///
+/// With `former`, the node authenticates with its old certificate, uses a token that it generated itself, and gives up
+/// its old id.
 pub async fn join_if(
     config: &Config,
     token_file: &Path,
@@ -132,12 +135,12 @@ pub async fn join_if(
     wipe_request(&config.data_dir)?;
     let spiffe = credentials.spiffe();
     tracing::info!(identity = %spiffe, "joined the cluster");
-    // One that is off the roll is shown without its address until the group has let it go.
+    // A removed node is listed without an address until it has left the Raft group.
     let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
     Ok(JoinOutcome { id: answer.node_id, roll: listed.map(|node| node.id).collect() })
 }
 
-/// Takes key and request away, should they be there: nobody is to be shown them again.
+/// Wipes the key and the signing request, if they exist, so that they are never sent again.
 pub fn wipe_request(data_dir: &Path) -> anyhow::Result<()> {
     for left_over in request_paths(data_dir) {
         if left_over.exists() {
@@ -147,7 +150,7 @@ pub fn wipe_request(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The id that joining gave.
+/// The id that this node got when it joined.
 pub fn known_id(data_dir: &Path) -> anyhow::Result<Option<u64>> {
     let path = id_path(data_dir);
     if !path.exists() {
@@ -180,7 +183,7 @@ fn request(data_dir: &Path) -> anyhow::Result<KeyRequest> {
     Ok(made)
 }
 
-/// What an earlier try left. A request that is not of this key would cost a token and an id, and bring nothing.
+/// Loads an earlier attempt's key and request. If they did not match, the join would waste a token and a node id.
 fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     let damaged = |path: &Path| {
         format!("{} is damaged; remove it, and run the same command again with another token", path.display())
@@ -195,7 +198,7 @@ fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     Ok(KeyRequest { key_pem, csr_pem })
 }
 
-/// Whether a request is of this key. It is signed by the one whose public half stands in it.
+/// Whether a signing request contains this key's public key.
 fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
     let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())?;
     let key = PrivatePkcs8KeyDer::from_pem_slice(key_pem.as_bytes())?;
@@ -204,7 +207,7 @@ fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
     Ok(request.windows(public.len()).any(|part| part == public))
 }
 
-/// Asks each seed in turn until one answers; a clear no ends it.
+/// Calls each seed in turn until one responds. A definite refusal ends the attempts.
 async fn ask<T>(
     config: &Config,
     dial: &Connector,
@@ -234,13 +237,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bit_of_what_was_shown_is_harmless_or_missed_by_name() {
+    fn a_flipped_bit_in_the_saved_key_or_request_is_harmless_or_reported() {
         let now = SystemTime::now();
         let root = ca::root("hospital", now).unwrap();
         let issuing = ca::issuing(&root, "hospital", now).unwrap();
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
         let id = SpiffeId::parse("spiffe://hospital/node/4").unwrap();
-        // Whether the certificate that comes back can be used.
+        // Whether the certificate issued for the request works with the key.
         let is_good = |key_request: &KeyRequest| {
             let issued = issuer.issue(&key_request.csr_pem, &id, &Usage::Client, ca::NODE_TTL, now);
             Credentials::from_pem(&issued.unwrap().chain_pem, &key_request.key_pem, &root.cert_pem).is_ok()
@@ -257,7 +260,7 @@ mod tests {
                 std::fs::write(file, odd).unwrap();
                 match request(folder.path()) {
                     Ok(key_request) => {
-                        assert!(is_good(&key_request), "{name} byte {at} bit {bit}: it was believed")
+                        assert!(is_good(&key_request), "{name} byte {at} bit {bit}: the damage was accepted")
                     }
                     Err(error) => {
                         assert!(format!("{error:#}").contains(name), "{name} byte {at} bit {bit}: {error:#}")
@@ -269,14 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_another_key_is_not_shown() {
+    fn a_saved_request_for_another_key_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         request(folder.path()).unwrap();
         let [key, csr] = request_paths(folder.path());
         std::fs::write(&key, KeyRequest::generate().unwrap().key_pem.as_bytes()).unwrap();
         let refused = format!("{:#}", request(folder.path()).unwrap_err());
         assert!(refused.contains("join.key is damaged") && refused.contains("another token"), "{refused}");
-        // As it says.
+        // Follow the advice in the error.
         std::fs::remove_file(key).unwrap();
         let before = std::fs::read_to_string(&csr).unwrap();
         assert_ne!(request(folder.path()).unwrap().csr_pem, before);

@@ -1,12 +1,12 @@
 //! Quarantines the data of a node that can no longer trust it, and joins again under a new node id.
 //!
 //! ```text
-//! lock ─► note (rejoin.json) ─► everything into quarantine-<time> ─► ask ─► the new id into the note ─► joined
-//!                                                                                 └─ the old id counts as a former one
+//! lock ─► write rejoin.json ─► move all data to quarantine-<time> ─► join ─► save the new id in rejoin.json
+//!                                                                             └─► add the old id to former_ids.json
 //! ```
-//! The old id is never used again: what it voted and promised is what cannot be believed any more. Its certificate can:
-//! the others let the new node in by it, and then take the old id off the roll. Each step can be cut off anywhere, and the
-//! same command goes on from there.
+//! The old id is never used again, because its Raft votes and acknowledgements may have been lost. Its certificate is
+//! still trusted: the other nodes admit the new node with it, and then remove the old id. If any step is interrupted,
+//! running the same command again continues from there.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -25,16 +25,16 @@ use crate::authority::renew;
 use crate::config::Config;
 use reeve_consensus::Consensus;
 
-/// What was begun and has not ended.
+/// The file that tracks an unfinished rejoin.
 const NOTE: &str = "rejoin.json";
-/// Which ids this node had before.
+/// The file that lists this node's former ids.
 pub const FORMER: &str = "former_ids.json";
 const QUARANTINE: &str = "quarantine-";
-/// It holds room and nothing else.
+/// The file that only reserves disk space. It is deleted instead of quarantined.
 const BALLAST: &str = "ballast";
-/// Certificate and key of the old id, in the quarantine.
+/// The names of the old certificate and key in the quarantine.
 const IDENTITY: [&str; 2] = ["identity.crt", "identity.key"];
-/// The token that this node draws for itself when it is given none.
+/// The file with the token that this node generates if the operator gives none.
 const TOKEN: &str = "rejoin.token";
 const MAKE_TOKEN: &str =
     "create a token with `reeve cluster join-token --role node`, and run `rejoin` with --token-file";
@@ -45,10 +45,11 @@ struct RejoinProgress {
     was: Option<u64>,
     quarantine: String,
     former: BTreeSet<u64>,
-    /// The new id, once it is known. Only an id that stands here was given to this rejoin.
+    /// The new id, once it is known. An id found anywhere else may be left from before this rejoin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<u64>,
-    /// Over all of it: whoever is told to remove the old id must be told the right one. Programs of before wrote none.
+    /// The checksum of all other fields, so that the operator is never told to remove the wrong node. Older releases
+    /// wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc32c: Option<u32>,
 }
@@ -65,8 +66,8 @@ impl RejoinProgress {
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
-    /// Takes a new id. A token that was spent on a request is answered as it was the first time, so an old request
-    /// would bring the old id back.
+    /// Records the new id, and refuses a former one. A used token returns its first response again, so repeating an old
+    /// request would bring the old id back.
     fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
@@ -80,18 +81,18 @@ impl RejoinProgress {
     }
 }
 
-/// What came of it.
+/// The result of a rejoin.
 #[derive(Debug)]
 pub struct RejoinOutcome {
     pub id: u64,
-    /// Which node it was, if that can still be read.
+    /// The old id, if it could still be read.
     pub was: Option<u64>,
-    /// Its earlier ids that may still be on the roll: that one, and one that a try was given which was cut off.
+    /// Earlier ids that may still be members: the old id, and any id that an interrupted attempt was given.
     pub listed: Vec<u64>,
     pub quarantine: PathBuf,
 }
 
-/// Sets everything aside and joins as a new node: with a token, or else by the certificate that this node had.
+/// Quarantines the data and joins as a new node, with a token or else with this node's old certificate.
 pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Result<RejoinOutcome> {
     let data_dir = &config.data_dir;
     if !data_dir.is_dir() {
@@ -99,7 +100,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     }
     let _lock = Consensus::lock_folder(data_dir).context("data_dir")?;
     let begun = read_note(data_dir)?;
-    // Whatever can be wrong with what was given is told before anything is moved.
+    // Validate all inputs before moving anything.
     check_keys_apart(config)?;
     if begun.is_none() {
         renew::finish(&config.identity)
@@ -112,7 +113,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
         None => Some(former_identity(config, begun.as_ref())?),
     };
-    // Without a quorum this folder may be what the cluster is recovered from. Whoever has a token has just seen one.
+    // Without a quorum, this folder may be needed to recover the cluster. Creating a token has already proved a quorum.
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
@@ -127,10 +128,10 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     };
     let aside = data_dir.join(&note.quarantine);
     let joined = match join::known_id(data_dir) {
-        // It had joined already, and was cut off then.
+        // An earlier attempt joined, and was interrupted afterwards.
         Ok(Some(id)) if note.joined == Some(id) => {
             join::wipe_request(data_dir)?;
-            // Nobody is asked again, so the old id counts as listed.
+            // The cluster is not contacted again, so assume that the old id is still a member.
             let roll = note.was.into_iter().collect();
             join::JoinOutcome { id, roll }
         }
@@ -171,7 +172,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     })
 }
 
-/// The ids that this node had before: its configuration may still say one of them.
+/// This node's former ids. Its configuration may still name one of them.
 pub fn former(data_dir: &Path) -> anyhow::Result<BTreeSet<u64>> {
     let path = data_dir.join(FORMER);
     match path.exists() {
@@ -181,7 +182,7 @@ pub fn former(data_dir: &Path) -> anyhow::Result<BTreeSet<u64>> {
     }
 }
 
-/// Refuses to run a node that is only half of one.
+/// Refuses to start a node whose rejoin is unfinished.
 pub fn check(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir.join(NOTE).exists() {
         bail!(
@@ -192,7 +193,7 @@ pub fn check(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All that is in the data folder is set aside, to be deleted one day.
+/// Refuses key files inside the data folder, because all of it is quarantined and may be deleted later.
 fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
     let identity = &config.identity;
     let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
@@ -219,7 +220,7 @@ fn read_note(data_dir: &Path) -> anyhow::Result<Option<RejoinProgress>> {
     Ok(Some(note))
 }
 
-/// What this node was known by. Since a rejoin began it is in the quarantine.
+/// Loads this node's old certificate and key. Once a rejoin has begun, they are in the quarantine.
 fn former_identity(config: &Config, begun: Option<&RejoinProgress>) -> anyhow::Result<Credentials> {
     join::check_seeds(config)?;
     let files = &config.identity;
@@ -235,8 +236,8 @@ fn former_identity(config: &Config, begun: Option<&RejoinProgress>) -> anyhow::R
     Ok(former)
 }
 
-/// A token that nobody made yet: the others write it down when the old certificate comes with it. One that was shown is
-/// shown again.
+/// Generates a join token, or reuses the one from an earlier attempt. The cluster registers it when it arrives with the
+/// old certificate.
 fn own_token(config: &Config) -> anyhow::Result<PathBuf> {
     let path = config.data_dir.join(TOKEN);
     let pin = token::pin_of(&fs::read_to_string(&config.identity.ca)?)?;
@@ -249,7 +250,7 @@ fn own_token(config: &Config) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// Writes down what is about to happen.
+/// Creates the quarantine, and records the start of the rejoin.
 fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
     let data_dir = &config.data_dir;
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
@@ -262,7 +263,7 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
     };
     let aside = data_dir.join(&note.quarantine);
     files::make_private(&aside).with_context(|| format!("cannot create {}", aside.display()))?;
-    // Its certificate tells who it was, and speaks for it; it is written over when the new one comes.
+    // Copy the old certificate and key. They identify and authenticate this node, and joining overwrites them.
     let identity = [&config.identity.cert, &config.identity.key];
     for (file, name) in identity.into_iter().zip(IDENTITY) {
         let bytes = fs::read(file).map(Zeroizing::new);
@@ -270,7 +271,7 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
             warn!(%error, file = %file.display(), "cannot keep a copy of the old certificate or key");
         }
     }
-    // A request that the old node left behind is not this rejoin's.
+    // Do not reuse a join request that the old node left.
     for name in join::REQUEST.into_iter().chain([TOKEN]) {
         let left_over = data_dir.join(name);
         if left_over.exists() {
@@ -281,7 +282,7 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
     Ok(note)
 }
 
-/// Who this node was: its certificate knows best, because the data folder is what is doubted.
+/// This node's old id. The certificate takes precedence, because the data folder cannot be trusted.
 fn old_id(config: &Config) -> Option<u64> {
     let files = &config.identity;
     let own = Credentials::from_files(&files.cert, &files.key, &files.ca).ok();
@@ -295,13 +296,13 @@ fn old_id(config: &Config) -> Option<u64> {
         .or(Some(config.node_id).filter(|id| *id > 0))
 }
 
-/// Moves all there is out of the way, but for earlier quarantines and what this command itself keeps there.
+/// Moves everything to the quarantine, except earlier quarantines and this command's own files.
 fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> {
     let mut moved = 0;
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // A request that was shown already is shown again: the token is spent on it.
+        // Keep a request that was already sent, and send it again: the token cannot be used for another one.
         let is_request = !is_new && (name == TOKEN || join::REQUEST.contains(&name.as_str()));
         let is_kept = name == NOTE || name == Consensus::LOCK || name.starts_with(QUARANTINE) || is_request;
         if is_kept {
@@ -311,7 +312,7 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
             fs::remove_file(entry.path())?;
             continue;
         }
-        // What a try left that was cut off must not take the place of what the old node left.
+        // Files from an interrupted attempt must not overwrite the old node's files.
         let mut to = aside.join(&name);
         while to.exists() {
             to.as_mut_os_string().push(".later");
@@ -320,7 +321,7 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
             .with_context(|| format!("cannot move {} to {}", entry.path().display(), to.display()))?;
         moved += 1;
     }
-    // Keys are in it, and whoever looks into it later may not be careful.
+    // The quarantine holds keys, so only its owner may read it.
     files::restrict(aside).with_context(|| format!("cannot restrict access to {}", aside.display()))?;
     File::open(aside)?.sync_all()?;
     File::open(data_dir)?.sync_all()?;
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_kept_but_what_holds_nothing() {
+    fn everything_but_the_ballast_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let (data, aside) = (folder.path(), folder.path().join("quarantine-7"));
         for name in ["owner.json", "node_id", "node.key", "durable.json", "ballast", "lock", NOTE, "join.key"]
@@ -362,7 +363,7 @@ mod tests {
         let kept = ["archive", "durable.json", "join.key", "node.key", "node_id", "owner.json", "wal"];
         assert_eq!(names(&aside), set(&kept));
 
-        // It goes on after it was cut off: a request that was shown stays.
+        // When an interrupted rejoin continues, a request that was already sent stays.
         fs::write(data.join("join.key"), "shown").unwrap();
         fs::write(data.join("stray"), "").unwrap();
         set_aside(data, &aside, false).unwrap();
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_its_owners_alone_from_the_first_moment() {
+    fn the_quarantine_is_private_from_the_start() {
         let folder = tempfile::tempdir().unwrap();
         let cert = folder.path().join("node.crt");
         fs::write(&cert, "its certificate").unwrap();
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bit_of_what_was_begun_is_missed_by_name() {
+    fn a_flipped_bit_in_the_progress_file_is_harmless_or_reported() {
         let folder = tempfile::tempdir().unwrap();
         let mut note = RejoinProgress {
             was: Some(3),
@@ -398,7 +399,7 @@ mod tests {
         };
         let file = folder.path().join(NOTE);
         fs::write(&file, serde_json::to_vec(&note).unwrap()).unwrap();
-        // As programs of before wrote it.
+        // Older releases wrote no checksum.
         assert_eq!(read_note(folder.path()).unwrap().unwrap().was, Some(3));
         note.crc32c = Some(note.sum());
         let whole = serde_json::to_vec(&note).unwrap();
@@ -408,7 +409,11 @@ mod tests {
             fs::write(&file, odd).unwrap();
             match read_note(folder.path()) {
                 Ok(read) => {
-                    assert_eq!(read.unwrap().sum(), note.sum(), "byte {at} bit {bit}: it was believed")
+                    assert_eq!(
+                        read.unwrap().sum(),
+                        note.sum(),
+                        "byte {at} bit {bit}: the damage was accepted"
+                    )
                 }
                 Err(error) => assert!(format!("{error:#}").contains(NOTE), "byte {at} bit {bit}: {error:#}"),
             }
@@ -416,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_moved_for_what_cannot_work_or_while_a_process_is_there() {
+    fn nothing_is_moved_if_the_inputs_are_invalid_or_the_folder_is_locked() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("owner.json"), "x").unwrap();
         let config = Config { data_dir: folder.path().to_owned(), ..Config::default() };

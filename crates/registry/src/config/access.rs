@@ -48,7 +48,7 @@ impl Default for Access {
 }
 
 impl Access {
-    /// The lifetime of a person's certificate. Their last command may have used one that was not yet due for renewal.
+    /// The lifetime of a person's certificate: the idle limit, plus the age at which the CLI renews a certificate.
     pub fn person_ttl(&self) -> Duration {
         Duration::from_millis(self.person_idle_ms) + ca::CLI_RENEWS_AFTER
     }

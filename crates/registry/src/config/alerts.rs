@@ -91,7 +91,7 @@ impl Alerts {
         Ok(())
     }
 
-    /// These settings, with the runbooks of the console at this URL unless they name others.
+    /// A copy of these settings in which an empty `runbooks` points to the console at `url`.
     pub(crate) fn with_console(&self, url: Option<String>) -> Alerts {
         let mut settings = self.clone();
         if let Some(url) = url.filter(|_| self.runbooks.is_empty()) {
@@ -100,7 +100,7 @@ impl Alerts {
         settings
     }
 
-    /// Where the runbook of a kind of alert is.
+    /// The URL or path of an alert kind's runbook.
     pub fn runbook(&self, kind: &str) -> String {
         match self.runbooks.trim_end_matches('/') {
             "" => format!("docs/runbooks/{kind}.md"),

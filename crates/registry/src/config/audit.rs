@@ -92,7 +92,7 @@ impl Forward {
         if !matches!(scheme, "tls" | "tcp") || address.contains(['/', '@', '?', '#']) {
             return Err(SHAPE);
         }
-        // Only the URLs of well-known schemes have their IP addresses parsed.
+        // Parse it as http: the url crate recognises IP addresses only under well-known schemes.
         let url = Url::parse(&format!("http://{address}")).map_err(|_| SHAPE)?;
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         if scheme == "tcp" && !self.allow_plain_tcp && !is_loopback(url.host()) {

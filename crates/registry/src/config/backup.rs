@@ -42,7 +42,7 @@ impl Backup {
     pub fn kept_ms(&self) -> Option<u64> {
         let by_count = self.every_ms.saturating_mul(self.keep as u64);
         let kept = if self.keep_ms == 0 { by_count } else { by_count.min(self.keep_ms) };
-        // It is deleted when the next one has been taken.
+        // Add one interval, because a backup is deleted only after the next one has been taken.
         (self.every_ms > 0).then(|| kept.saturating_add(self.every_ms))
     }
 
@@ -72,5 +72,5 @@ impl Backup {
     }
 }
 
-/// What one look at a store goes through.
+/// Keeps the number of objects within what one listing of the store reads.
 const KEEP_MAX: usize = 4_000;

@@ -18,7 +18,7 @@ pub fn load(
     reeve_config::load(&sources, Config::validate)
 }
 
-/// Reads how backups are reached, and nothing else: a node's own file will do, and one with no more than `[backup]` in it.
+/// Reads only the `[backup]` section. The file may be a node's configuration, or hold just that section.
 pub fn load_backup(
     file: Option<&Path>,
     env: impl IntoIterator<Item = (String, String)>,

@@ -111,7 +111,7 @@ pub struct Rates {
 impl Rate {
     pub(crate) const fn new(per_second: u32, burst: u32) -> Rate {
         let (Some(per_second), Some(burst)) = (NonZeroU32::new(per_second), NonZeroU32::new(burst)) else {
-            // Evaluated while compiling, with the numbers below.
+            // The defaults below call this at compile time, so a zero fails the build.
             panic!("a rate of nothing");
         };
         Rate { per_second, burst }
@@ -171,7 +171,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The bounds of the API door's connections.
+    /// The connection limits of the API listener.
     pub fn bounds(&self) -> ConnectionLimits {
         ConnectionLimits {
             connections: self.connections,

@@ -285,7 +285,7 @@ impl Default for Runtime {
 }
 
 impl Config {
-    /// Holds every field to what it must be; nothing is looked up on disk.
+    /// Validates every field, without reading any file.
     pub fn validate(&self) -> Result<(), Error> {
         if reeve_domain::values::Name::parse(&self.cluster).is_err() {
             return Err(Error::field("cluster", "must be the cluster's name: 1 to 63 of a-z, 0-9 and '-'"));
@@ -352,7 +352,7 @@ impl Config {
         or_else(&self.advertise.peer, self.listen.peer)
     }
 
-    /// The peers that are reached elsewhere than where they say.
+    /// The addresses from `dial.peers`, by node id. They override the advertised ones.
     pub fn dialled(&self) -> Result<BTreeMap<u64, String>, Error> {
         let peers = self.dial.peers.iter().map(|(id, address)| {
             let id = id.parse().map_err(|_| {
@@ -364,7 +364,7 @@ impl Config {
         peers.collect()
     }
 
-    /// Threads that carry calls: one on a small machine, because more of them only wait for each other.
+    /// The number of threads that serve calls. The default is one on a small machine, where more would only contend.
     pub fn worker_threads(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         match self.runtime.worker_threads {

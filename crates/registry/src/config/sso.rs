@@ -86,9 +86,9 @@ impl Sso {
         !self.issuer.is_empty()
     }
 
-    /// The role of a member of these groups who has this verified address.
+    /// The role for a person with these groups and this verified e-mail address.
     pub fn role(&self, groups: &[String], email: Option<&str>) -> Option<Role> {
-        // Unicode's lower case would let a look-alike address match.
+        // Compare as ASCII: Unicode case folding would let a look-alike address match.
         let is_own = |mapped: &String| email.is_some_and(|email| email.eq_ignore_ascii_case(mapped));
         let found = self.mapping().into_iter().find(|(_, mapped, emails)| {
             mapped.iter().any(|group| groups.contains(group)) || emails.iter().any(is_own)

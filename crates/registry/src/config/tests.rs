@@ -97,7 +97,7 @@ fn durations_and_sizes_take_units() {
 const BUCKET: [&str; 2] = ["backup.every_ms=60000", "backup.url=s3://backups/reeve"];
 
 #[test]
-fn a_store_that_cannot_be_is_told_by_its_field() {
+fn invalid_backup_settings_are_reported_by_field() {
     read(&[], &BUCKET).unwrap();
     let wrong = [
         ("backup.url=s3://hush:hush@backups/x", "backup.url"),
@@ -133,7 +133,7 @@ fn a_store_that_cannot_be_is_told_by_its_field() {
 }
 
 #[test]
-fn a_webhook_or_runbooks_that_cannot_be_are_told_by_their_field() {
+fn invalid_alert_settings_are_reported_by_field() {
     let wrong = [
         "alerts.webhook=pager",
         "alerts.webhook=http://pager.example/x",
@@ -163,7 +163,7 @@ fn a_webhook_or_runbooks_that_cannot_be_are_told_by_their_field() {
 }
 
 #[test]
-fn the_store_alone_can_be_read_from_a_nodes_file_and_the_environment() {
+fn backup_settings_alone_load_from_a_nodes_file_and_the_environment() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("registry.toml");
     std::fs::write(&path, "cluster = \"hospital\"\n[backup.s3]\nendpoint = \"https://a\"\nregion = \"r\"\n")

@@ -1,12 +1,12 @@
 //! Points at which a test can pause a change of keys, in order to kill the node at that moment.
 //!
-//! Only with the feature `mutants`, and `REEVE_HOLD=FOLDER`. The file `at` there names the moment, and the node writes
-//! `here` when it has reached it.
+//! It needs the feature `mutants` and `REEVE_HOLD=FOLDER`. The file `at` in that folder names the point, and the node
+//! creates the file `here` when it reaches that point.
 
 #[cfg(not(feature = "mutants"))]
 pub fn at(_moment: &str) {}
 
-/// Blocks the thread.
+/// Blocks the thread for as long as the file `at` names this point.
 #[cfg(feature = "mutants")]
 pub fn at(moment: &str) {
     let Some(folder) = std::env::var_os("REEVE_HOLD").map(std::path::PathBuf::from) else {

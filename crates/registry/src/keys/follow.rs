@@ -1,4 +1,4 @@
-//! Makes this node use the ring that State names, and reports how far it has come.
+//! Switches this node to the key ring that the State names, and reports its progress.
 //!
 //! Each step can be repeated, and a ring is on disk before anything depends on it.
 
@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::policy::{self, Caller};
 
 const EVERY: Duration = Duration::from_millis(200);
-/// How soon a failed step is tried again, and how often key files are looked for.
+/// The pause before a failed step is retried, and between checks for leftover key files.
 const RETRY: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,7 @@ struct Follower {
     data_dir: PathBuf,
     key_path: PathBuf,
     report: NodeReport,
-    /// The last generation that opened without the file at `key_path`.
+    /// The last generation that was decrypted without the file at `key_path`.
     opened_by_provider: u64,
 }
 
@@ -153,7 +153,7 @@ impl Follower {
                     _ => info!(path = %path.display(), "removed the key file of the former provider"),
                 }
             } else if !file.recovery_ids().is_empty() {
-                // It may be the only copy.
+                // Never wipe a recovery key: this may be the only copy.
                 left = format!("{} holds a recovery key", path.display());
                 if path == key_path.as_path() && !self.starts_without_key_file(ring) {
                     left = format!("{left}; {}", needs::STILL_NEEDED);
@@ -166,7 +166,7 @@ impl Follower {
         left
     }
 
-    /// It calls the provider, until that has succeeded once for this ring.
+    /// Whether the node could start without its key file. Calls the provider until that succeeds once for this ring.
     fn starts_without_key_file(&mut self, ring: &Ring) -> bool {
         if self.opened_by_provider != ring.generation
             && KeyRing::load(KeyFile::default(), Some(ring.clone()), None).is_ok()

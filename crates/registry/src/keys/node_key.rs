@@ -13,7 +13,7 @@ use crate::keys::{Error, KeyProvider, KeyRing};
 
 const FILE: &str = "node.key";
 
-/// Opens the node's data key, or makes one in an empty folder.
+/// Decrypts the node's data key, or creates one in an empty folder.
 pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Result<EnvelopeKey, Error> {
     let path = folder.join(FILE);
     let aad = format!("node-key/{cluster}");
@@ -56,7 +56,7 @@ mod tests {
     use crate::keys::RootKey;
 
     #[test]
-    fn each_bit_of_a_node_key_is_harmless_or_missed_by_name() {
+    fn a_flipped_bit_in_a_node_key_is_harmless_or_reported() {
         let folder = tempfile::tempdir().unwrap();
         let root = RootKey::new(&[1; 32]);
         let sealed = open_or_make(folder.path(), "hospital", &root).unwrap().seal(b"x", b"y").unwrap();
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_key_comes_back_under_its_root_and_no_other() {
+    fn a_node_key_decrypts_only_with_its_own_root_key() {
         let folder = tempfile::tempdir().unwrap();
         let root = RootKey::new(&[1; 32]);
         let first = open_or_make(folder.path(), "hospital", &root).unwrap();

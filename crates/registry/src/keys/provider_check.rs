@@ -1,4 +1,4 @@
-//! Regularly opens the key ring through its provider, and reports if this node could not start again.
+//! Regularly decrypts the key ring through its provider, and reports if a restart of this node would fail.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use crate::NodeContext;
 const TICK: Duration = Duration::from_secs(1);
 const EVERY: Duration = Duration::from_secs(60);
 const WHILE_FAILING: Duration = Duration::from_secs(10);
-/// Between two nodes' checks, so that each knows the result of the one before.
+/// The delay between two nodes' checks, so that each node sees the previous node's result.
 const STAGGER: Duration = Duration::from_secs(3);
-/// While this many nodes fail, the others do not try: five refused logins lock an AppRole.
+/// While this many nodes fail the check, the others skip it: five refused logins lock a Vault AppRole.
 const FAILING_MAX: usize = 3;
-/// An error's text may differ each time, and each report is an audit record.
+/// The minimum time before a changed error text is reported. Texts may differ each time, and each report is audited.
 const REWORD_AFTER: Duration = Duration::from_secs(600);
 
 pub async fn run(node: NodeContext, key_path: PathBuf, stop: CancellationToken) {
@@ -40,7 +40,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         let reported = state.key_failures.get(&node.node_id).cloned().unwrap_or_default();
         let current = node.authority.ring().ring();
         if current != ring {
-            // The node has just opened the new ring.
+            // The node has just decrypted the new ring, so no check is needed yet, unless an error is still reported.
             let pause = if reported.is_empty() { EVERY + STAGGER * position as u32 } else { Duration::ZERO };
             (ring, due) = (current, Instant::now() + pause);
         }
@@ -53,7 +53,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         }
         let (path, checked, view) = (key_path.to_owned(), ring.clone(), published.clone());
         let result = tokio::task::spawn_blocking(move || check(&path, checked.as_deref(), &view.state)).await;
-        // A change of provider removes the former key file.
+        // Discard the result if the ring changed meanwhile: a change of provider removes the former key file.
         if node.authority.ring().ring() != ring {
             continue;
         }
@@ -79,7 +79,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
     }
 }
 
-/// Reads the key file anew, as a start does.
+/// Loads the keys from the key file and the provider, as a starting node does.
 fn check(key_path: &Path, ring: Option<&Ring>, state: &State) -> Result<(), Error> {
     let Some(ring) = ring else {
         let first = keys::first_id(state);

@@ -1,4 +1,4 @@
-//! Chooses the ring of a restored cluster, and makes sure that it opens every secret in the restored State.
+//! Chooses the key ring of a restored cluster, and makes sure that it decrypts every secret in the restored State.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use reeve_domain::cluster::keys::{self, Ring, needs, rewrap};
 
 use super::{Error, KeyProvider, KeyRing};
 
-/// Makes the newest ring among the backup's, the key file's and the agents' the active one, and returns it.
+/// Activates and returns the newest key ring found in the backup, the key file or the agents' records.
 ///
 /// Agents' records may be from after a rotation that the backup has not seen.
 pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Result<Option<Arc<Ring>>, Error> {
@@ -26,7 +26,7 @@ pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Resu
     ring.learn(&newest)?;
     ring.activate(&newest)?;
     for older in found {
-        // Its provider may be gone. If one of its keys is needed, `finish` fails and names it.
+        // An older ring's provider may be gone. If one of its keys is needed, `finish` fails and names the key.
         let _ = ring.learn(&older);
     }
     Ok(Some(newest))

@@ -72,6 +72,6 @@ pub fn write(data_dir: &Path, name: &str, ring: &Ring) -> std::io::Result<()> {
 
 /// A ring as it is written to files and sent to other programs.
 pub fn json(ring: &Ring) -> String {
-    // It holds only text and numbers.
+    // Serializing cannot fail: a ring holds only text and numbers.
     serde_json::to_string_pretty(ring).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::{AppliedSink, LatencyObserver, NotDurable};
 
-/// Hands each applied change to the rooms that wait for it.
+/// Passes each applied change to the archive, the watchers and the metrics.
 pub struct ChangeSink {
     pub archive: Archive,
     pub hub: WatchHub,
@@ -25,7 +25,7 @@ impl AppliedSink for ChangeSink {
         };
         let (count, first, last) = (changes.len() as u64, first.revision, last.revision);
         if let Err(error) = self.archive.write_all(changes) {
-            // The next snapshot will not become durable, so the log keeps the changes.
+            // Nothing is lost: the next snapshot cannot become durable, so the log keeps these changes.
             error!(%error, %first, %last, "cannot send applied changes to the archive");
         }
         self.metrics.audit_records.inc_by(count);
@@ -41,7 +41,7 @@ impl AppliedSink for ChangeSink {
     }
 
     fn make_durable(&self, _revision: Revision) -> Result<(), NotDurable> {
-        // The queue is in order, so everything up to the revision is in it.
+        // The archive's queue is ordered, so this flush covers every change up to the snapshot's revision.
         let flushed = self.archive.flush_durable();
         flushed.map_err(|error| match error.is_for_good() {
             true => NotDurable::Ever(error.into()),

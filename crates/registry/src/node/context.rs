@@ -13,43 +13,43 @@ use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::Consensus;
 
-/// The rooms of one node.
+/// The components of one node.
 #[derive(Clone)]
 pub struct NodeContext {
     /// Proposals, reads, leadership.
     pub consensus: Consensus,
-    /// What changed, in order.
+    /// Delivers change events to watchers.
     pub hub: WatchHub,
-    /// What has left State: audit records, ended operations, old events.
+    /// The history that the State does not retain: audit records, finished operations and old events.
     pub archive: Archive,
-    /// Seals secrets and signs certificates.
+    /// Encrypts secrets and signs certificates.
     pub authority: Authority,
     /// The settings of sessions and single sign-on.
     pub sign_ins: Arc<crate::sign_in::SignIns>,
     pub metrics: Arc<Metrics>,
-    /// Who was heard lately.
+    /// Agents' last heartbeats.
     pub liveness: LivenessTracker,
-    /// How databases fare.
+    /// The database statistics that agents last reported.
     pub database_stats: DatabaseStatsTracker,
     /// What members last reported about replication.
     pub replication: ReplicationTracker,
     /// What members last reported about disks and load.
     pub usage: UsageTracker,
-    /// The tenants in the orders in which they are listed.
+    /// The tenants, sorted and indexed for listing and search.
     pub tenant_index: crate::tenant_index::TenantIndex,
     /// What members last reported about their integrity checks.
     pub integrity: crate::controllers::IntegrityTracker,
-    /// How far the deliveries to each webhook are.
+    /// The delivery progress of each webhook.
     pub webhooks: crate::webhooks::WebhookTracker,
     /// The audit settings, and the audit records that wait for the store.
     pub audit_log: crate::audit_log::AuditLog,
     /// What primaries last reported about change streams.
     pub streams: Arc<parking_lot::Mutex<reeve_domain::stream::cdc::report::Observations>>,
-    /// Refused calls that wait for their summary.
+    /// Counts repeated refusals until they are written as one summary.
     pub refusals: crate::policy::RefusalLog,
-    /// How old what is trusted may be.
+    /// How old measurements may be before they count as stale.
     pub terms: AgeLimits,
-    /// Signs what this node says to agents, with its own key.
+    /// This node's certificate and key, which sign the records sent to agents.
     pub signer: Credentials,
     pub node_id: NodeId,
     /// The cluster's name, which is the trust domain.

@@ -4,12 +4,12 @@ use reeve_pki::RESERVED_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Kept for the log, snapshots, the archive and peers, without which a node must end; and for agents and nodes that find
-/// the door full.
+/// Descriptors reserved for the log, snapshots, the archive and peers, which a node cannot run without. It also covers
+/// the connections reserved for agents and nodes when the API listener is full.
 const KEPT: usize = 512 + RESERVED_MAX;
 
-/// Asks for as many as may be had, and gives back how many connections fit beside everything else: at most those wanted.
-/// The web listener gets `for_web` of them, but no more than a quarter.
+/// Raises the open-file limit to its maximum, and returns how many API connections fit in it, up to `wanted`.
+/// The web listener gets `for_web` descriptors, but no more than a quarter.
 pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -28,7 +28,7 @@ pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     fits
 }
 
-/// None: the machine sets no limit.
+/// How many connections fit in the limit. `None` means that there is no limit.
 fn fitting(wanted: usize, descriptors: Option<u64>) -> usize {
     let Some(descriptors) = descriptors else {
         return wanted;

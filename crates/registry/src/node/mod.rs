@@ -47,7 +47,7 @@ use crate::watch::WatchHub;
 use crate::{api, backup, notify};
 use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 
-/// Runs until a signal, then hands over and drains. Consensus and the door for peers run on `home`.
+/// Runs until a signal arrives, then transfers leadership and drains. Consensus and the peer listener run on `home`.
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     rejoin::check(&config.data_dir)?;
     let node_id = node_id(&config)?;
@@ -97,7 +97,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     shutdown::in_order(&ctx, parts, Duration::from_millis(config.runtime.drain_ms)).await
 }
 
-/// What goes on beside the doors.
+/// Starts the node's background tasks.
 fn spawn_loops(
     config: &Config,
     node: &NodeContext,
@@ -129,7 +129,7 @@ fn spawn_loops(
     tasks.spawn(backup::schedule::run(node.clone(), config.backup.clone(), stop.clone()));
 }
 
-/// The id that the configuration, the bootstrap file or joining gave.
+/// This node's id, from the configuration, the bootstrap file or its join.
 fn node_id(config: &Config) -> anyhow::Result<u64> {
     let joined = join::known_id(&config.data_dir)?;
     match (config.node_id, joined) {
@@ -212,7 +212,7 @@ async fn build(
     let sealer = open_or_make(&config.data_dir, &config.cluster, root.as_ref())?;
     let settings = settings(config, node_id, disk);
     let fatal = Fatal::exit();
-    // Both take seconds when there are many tenants.
+    // Load the State and open the archive in parallel: each takes seconds when there are many tenants.
     let (archive, recalled) = thread::scope(|side| {
         let recalled = side.spawn(|| Consensus::recall(&settings, &sealer, &fatal));
         let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
@@ -266,7 +266,7 @@ async fn build(
     Ok((node, answers))
 }
 
-/// Peers: node certificates only.
+/// Starts the peer listener, which accepts only node certificates.
 async fn serve_peers(
     listen: std::net::SocketAddr,
     node: NodeContext,
@@ -291,7 +291,7 @@ async fn serve_peers(
     Ok(())
 }
 
-/// Clients, agents, people, and those who join.
+/// Starts the API listener, which serves clients, agents, people and join requests.
 async fn serve_api(
     config: &Config,
     node: &NodeContext,
@@ -342,7 +342,7 @@ async fn serve_http(
 async fn wait_for_stop() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    // Ready means listening. Waiting for a quorum would hold up the boot of the first node to come back.
+    // Report readiness without waiting for a quorum, which would block the boot of the first node to restart.
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         warn!(%error, "cannot tell systemd that the node is ready");
     }
@@ -353,7 +353,7 @@ async fn wait_for_stop() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Channels to peers over mutual TLS, at the address that the configuration prefers.
+/// Opens channels to peers over mutual TLS. An address in `dial.peers` overrides the advertised one.
 struct PeerDialer {
     credentials: Credentials,
     elsewhere: std::collections::BTreeMap<u64, String>,
@@ -369,14 +369,14 @@ impl Dialer for PeerDialer {
             Ok(channel) => channel,
             Err(error) => {
                 warn!(node, address, error, "cannot connect to a peer's address");
-                // Leads nowhere, and fails each call with a reason: the others are served meanwhile.
+                // Return a channel on which every call fails, so that the other peers are unaffected.
                 Channel::from_static("http://127.0.0.1:1").connect_lazy()
             }
         }
     }
 }
 
-/// The archive's values under the node's data key.
+/// Encrypts the archive's values with the node's data key.
 pub(crate) struct ArchiveCipher(EnvelopeKey);
 
 impl ArchiveCipher {

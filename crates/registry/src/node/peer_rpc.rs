@@ -23,38 +23,38 @@ use crate::controllers::{
 use crate::policy::LeaderCheck;
 use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
 
-/// A question to the leader.
+/// A request to the leader.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum LeaderRequest {
     /// Sign a certificate.
     Issue(SigningRequest),
-    /// An agent was heard.
+    /// Record an agent's heartbeat.
     Sight(AgentHeartbeat),
-    /// Who was heard lately?
+    /// Return each agent's last heartbeat.
     Sightings,
-    /// Carry out a call that only the leader can.
+    /// Handle a call that only the leader can serve.
     Carry(ForwardedCall),
-    /// What an agent measured.
+    /// Record an agent's database statistics.
     Measured(Vec<DatabaseSample>),
-    /// What was last measured of a tenant's database?
+    /// Return the latest statistics of a tenant's database.
     Vitals(TenantId),
     /// May this member of a group with standbys restart PostgreSQL now?
     MayRestart(Name),
 }
 
-/// A call as another node took it at its door.
+/// An API call that another node received and forwards to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedCall {
     /// The path of its RPC.
     pub rpc: String,
-    /// The verified caller, in policy's own words.
+    /// The authenticated caller, encoded by `policy::write_caller`.
     #[serde(with = "serde_bytes")]
     pub caller: Vec<u8>,
     #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
-    /// How long somebody waits for the answer.
+    /// How long the caller waits for the response.
     pub patience_ms: u64,
     pub trace_id: String,
     /// Left out while empty, because older nodes reject unknown fields.
@@ -62,7 +62,7 @@ pub struct ForwardedCall {
     pub reason: String,
 }
 
-/// Its answer.
+/// The leader's response to a `LeaderRequest`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum LeaderResponse {
@@ -70,16 +70,16 @@ pub enum LeaderResponse {
     Heard,
     Sightings(Vec<LastHeartbeat>),
     Vitals(Option<DatabaseMeasurements>),
-    /// The answer to a call that was carried out.
+    /// The response to a forwarded call.
     Carried(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Why it was not.
+    /// The error of a forwarded call.
     Failed(ForwardedStatus),
-    /// It will not work this way; asking again will not help.
+    /// The leader refused the request.
     Refused(String),
     MayRestart(bool),
 }
 
-/// A status on its way to another node.
+/// A gRPC status in a form that can be sent between nodes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedStatus {
@@ -105,13 +105,13 @@ impl From<ForwardedStatus> for Status {
     }
 }
 
-/// Carries out here what another node took at its door.
+/// Handles calls that other nodes forward to this one.
 #[tonic::async_trait]
 pub trait ForwardedCallHandler: Send + Sync {
     async fn carry(&self, call: ForwardedCall) -> Result<Vec<u8>, Status>;
 }
 
-/// A sighting on its way to another node.
+/// An agent's last heartbeat, as the leader sends it to a follower.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastHeartbeat {
@@ -125,7 +125,7 @@ pub struct LastHeartbeat {
     progress: Vec<Progress>,
 }
 
-/// A question was not answered.
+/// Why a call to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerRpcError {
     #[error("the leader did not answer: {0}")]
@@ -136,7 +136,7 @@ pub enum PeerRpcError {
     Garbled,
 }
 
-/// Asks the leader, wherever it is.
+/// Sends a request to the current leader.
 pub async fn ask_leader(
     consensus: &Consensus,
     question: &LeaderRequest,
@@ -149,7 +149,7 @@ pub async fn ask_leader(
     }
 }
 
-/// The revisions that a peer's archive holds from one on.
+/// Fetches changes from a peer's archive, starting at revision `from`.
 pub async fn fetch_changes(
     consensus: &Consensus,
     node: u64,
@@ -168,13 +168,14 @@ struct ArchiveRequest {
     from: Revision,
 }
 
-/// Answers what other nodes ask. The other rooms need consensus, which needs this: they come second.
+/// Handles requests from other nodes. Consensus needs this handler, and the services need consensus, so `open` adds
+/// the services later.
 pub struct PeerRpcHandler {
     archive: Archive,
     node: OnceLock<LeaderServices>,
 }
 
-/// Who knows what the leader is asked.
+/// The components that handle a `LeaderRequest`.
 pub struct LeaderServices {
     pub authority: Authority,
     pub liveness: LivenessTracker,
@@ -188,9 +189,9 @@ impl PeerRpcHandler {
         PeerRpcHandler { archive, node: OnceLock::new() }
     }
 
-    /// From now on questions to the leader are answered.
+    /// Starts handling requests to the leader.
     pub fn open(&self, services: LeaderServices) {
-        // Only the first call counts, and there is only one.
+        // This is called only once, so `set` cannot fail.
         let _ = self.node.set(services);
     }
 
@@ -279,7 +280,7 @@ impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
     }
 }
 
-/// Sightings as they came from the leader.
+/// The heartbeats received from the leader.
 pub struct LeaderHeartbeats(pub AgentLiveness);
 
 fn pack<T: Serialize>(value: &T) -> Result<Bytes, PeerRpcError> {
@@ -295,9 +296,9 @@ mod tests {
     use super::*;
     use crate::gold;
 
-    /// A question that is not understood is not answered: nodes of two releases ask each other, too.
+    /// Nodes of different releases call each other during an upgrade, so these encodings must not change.
     #[test]
-    fn every_question_and_reply_is_read_as_it_was_written() {
+    fn every_request_and_response_matches_its_golden_file() {
         let agent = Name::parse("vn-1").unwrap();
         let order = r#"{"csr_pem":"csr","principal":"spiffe://hospital/svc/portal","usage":"Client"}"#;
         let beat = AgentHeartbeat {

@@ -14,16 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::NodeContext;
 
-/// Without word from a quorum for so long, a node is not ready.
+/// A node that has had no contact with a quorum for this long is not ready.
 pub(crate) const STALENESS_MAX: Duration = Duration::from_secs(5);
 
 /// Prometheus chooses its parser by the content type.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What the probes look at: the node's rooms, and whether it is about to stop.
+/// The node, and a token that is cancelled when its shutdown begins.
 type ProbeState = (NodeContext, CancellationToken);
 
-/// Serves until told to stop; a node that is leaving lives, and is not ready.
+/// Serves until `stop` is cancelled. During shutdown the node is live, but not ready.
 pub async fn serve(
     listen: SocketAddr,
     node: NodeContext,
@@ -31,7 +31,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let router = Router::new()
-        // A live node may have lost its quorum: to restart it would not bring the others back.
+        // Liveness ignores the quorum, because restarting this node would not bring the others back.
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))

@@ -3,7 +3,7 @@
 //! This finds a flipped bit before the data is needed.
 //!
 //! ```text
-//! archive ─► damaged ranges are missing, and fetched ─► log ─► told ─► snapshots ─► set aside, made again
+//! archive (damaged ranges are fetched) ─► log (damage is reported) ─► snapshots (set aside and rebuilt)
 //! ```
 
 use std::time::{Duration, SystemTime};
@@ -15,12 +15,13 @@ use crate::NodeContext;
 use crate::archive::CheckCursor;
 use crate::config::Scrub;
 
-/// Whoever met damage asks again soon; the archive is not read for each of them.
+/// The delay before a check that a read requested. Failed reads are retried soon, and should share one check.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
-/// An archive that could not be read to its end, as on a full disk, says of nothing that it never was until it has been.
+/// The pause after an archive check fails, as on a full disk. It is short, because lookups cannot return "not found"
+/// until a check has finished.
 const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
-/// Reads until told to stop.
+/// Scrubs regularly until `stop` is cancelled.
 pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
     let bytes_per_second = settings.mb_per_s << 20;
     let rounds = async {
@@ -49,7 +50,7 @@ pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
     stop.run_until_cancelled(rounds).await;
 }
 
-/// Until the next round; meanwhile the archive is read whenever somebody met damage in it.
+/// Waits for the next round. Meanwhile, checks the archive whenever a read finds damage in it.
 async fn wait(node: &NodeContext, every: Duration, bytes_per_second: u64) {
     let again = async {
         loop {
@@ -60,7 +61,7 @@ async fn wait(node: &NodeContext, every: Duration, bytes_per_second: u64) {
             }
         }
     };
-    // It never ends by itself: the time is what ends the wait.
+    // The loop never returns, so only the timeout ends the wait.
     let _ = tokio::time::timeout(every, again).await;
 }
 

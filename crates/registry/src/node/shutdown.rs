@@ -1,9 +1,9 @@
 //! Graceful shutdown, which takes only as long as the work in flight.
 //!
 //! ```text
-//! leadership handed over ─► no new calls; watches, sessions, waits end ─► calls under way end ─► peers' streams end
+//! transfer leadership ─► refuse new calls, end streams ─► finish calls in progress ─► close peer streams
 //! ```
-//! Until the last step the node votes and follows, so that the calls under way, and the others, have a whole group.
+//! The node keeps voting and replicating until the last step, so that calls in progress do not lose their quorum.
 
 use std::time::Duration;
 
@@ -15,24 +15,24 @@ use tracing::{info, warn};
 
 use super::context::NodeContext;
 
-/// Some of what runs, and the word that ends it.
+/// A group of tasks, and the token that stops them.
 #[derive(Clone, Default)]
 pub(crate) struct TaskGroup {
     pub tasks: TaskTracker,
     pub stop: CancellationToken,
 }
 
-/// All that runs in a node.
+/// All of a node's tasks.
 #[derive(Default)]
 pub(crate) struct NodeTasks {
-    /// The door for clients.
+    /// The API and web listeners.
     pub calls: TaskGroup,
-    /// The doors for other nodes and for probes.
+    /// The peer and probe listeners.
     pub peers: TaskGroup,
     pub loops: TaskGroup,
 }
 
-/// Ends all of it. What takes longer than `drain` is left behind.
+/// Stops all tasks in order. Tasks that take longer than `drain` are abandoned.
 pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Duration) -> anyhow::Result<()> {
     info!("stopping: transferring leadership");
     node.consensus.leave().await;
@@ -55,8 +55,8 @@ pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Durati
     if !parts.loops.ended(limit).await {
         warn!("stopping: a background task did not finish in time");
     }
-    // What waits for it to be opened is in the log: no snapshot is made before the archive has it. What lies
-    // before one that the leader sent is a gap after the next start, and is fetched from the others.
+    // An archive that is not open yet needs no flush. Its buffered changes are still in the log, because no snapshot is
+    // taken before they are flushed. Changes before a snapshot from the leader are fetched after the next start.
     if node.archive.is_open() {
         let flushed = node.archive.flush_durable();
         flushed.context("the archive was not flushed")?;
@@ -66,7 +66,7 @@ pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Durati
 }
 
 impl TaskGroup {
-    /// Whether all of it has ended before the limit.
+    /// Waits for the tasks, and returns whether all ended before `limit`.
     async fn ended(&self, limit: Instant) -> bool {
         self.tasks.close();
         timeout_at(limit, self.tasks.wait()).await.is_ok()

@@ -1,11 +1,11 @@
 //! Posts each raised or resolved alert to a webhook, in order, from the leader only.
 //!
 //! ```text
-//! leadership confirmed ─► State (what was not told) ─► a POST for each ─► 2xx? ─► NoteTold ─► State
-//!                                                                           └─ no: the same again, later
+//! confirm leadership ─► read undelivered alerts ─► POST each ─► 2xx? ─► commit the delivery
+//!                                                                └─ no: retry later
 //! ```
-//! At least once: a leader that dies in between leaves its successor to say it again. Deliberately absent: a choice of
-//! whom to tell, silences, schedules. Whoever is told has them.
+//! Delivery is at least once: if a leader fails before it commits, the next leader sends the alert again. Routing,
+//! silences and schedules are left to the receiver.
 
 mod payload;
 #[cfg(test)]
@@ -32,21 +32,21 @@ use zeroize::Zeroizing;
 use crate::config::Alerts;
 use crate::{NodeContext, policy};
 
-/// Between two looks at what is to be told.
+/// The interval between checks for undelivered alerts.
 const EVERY: Duration = Duration::from_secs(1);
-/// After failures the pauses double, up to this.
+/// The pause doubles after each failure, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The longest pause that `Retry-After` can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// The longest token.
+/// The maximum size of the bearer token.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
-/// A proposal that takes longer is made anew.
+/// The timeout of a proposal. The next round proposes again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Refused so often in a row for what it says, a message will never be taken, and those behind it wait no longer.
+/// After this many rejections of its content, a notification is skipped, so that it does not block later ones.
 const REFUSALS_MAX: u32 = 10;
 
-/// Why the webhook was not told.
+/// Why a delivery failed.
 #[derive(Debug, thiserror::Error)]
 enum DeliveryError {
     #[error("alerts.token_file: {0}")]
@@ -67,7 +67,7 @@ enum DeliveryError {
     Unsaid(String),
 }
 
-/// Runs until told to stop; without a webhook, not at all.
+/// Runs until `stop` is cancelled. Returns at once if no webhook is configured.
 pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
     if settings.webhook.is_empty() {
         return;
@@ -102,13 +102,13 @@ pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
     }
 }
 
-/// Until the next look, after so many failures without a success.
+/// The pause before the next round, after `failed` consecutive failures.
 fn pause(failed: u32) -> Duration {
     let doubled = 1u32.checked_shl(failed).unwrap_or(u32::MAX);
     EVERY.saturating_mul(doubled.max(1)).min(PAUSE_MAX)
 }
 
-/// Tells what turned next; how many.
+/// Delivers the alerts that changed state at the earliest undelivered revision. Returns their number.
 async fn round(
     node: &NodeContext,
     settings: &Alerts,
@@ -120,7 +120,7 @@ async fn round(
     }
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| DeliveryError::NoLeader(error.to_string()))?;
-    // Read behind the confirmation: all that an earlier leader has told is in it.
+    // Read the State again after the confirmation: it now includes every delivery that earlier leaders committed.
     let published = node.consensus.published();
     let state = &published.state;
     let Some((through, next)) = next(state) else {
@@ -149,17 +149,17 @@ async fn round(
     Ok(next.len())
 }
 
-/// What became of messages of one turn, of which none counts as told before all are.
+/// The progress of one revision's notifications. They are committed as delivered only when all are settled.
 #[derive(Debug, Default)]
 struct DeliveryProgress {
     turned: Revision,
     taken: BTreeSet<AlertId>,
-    /// How often each was refused for what it says.
+    /// How often the receiver has rejected each notification's content.
     refused: BTreeMap<AlertId, u32>,
 }
 
 impl DeliveryProgress {
-    /// Whether this message need not be sent any more: it was taken, or refused often enough.
+    /// Whether this notification needs no more attempts: it was accepted, or rejected `REFUSALS_MAX` times.
     fn is_settled(&mut self, alert: &Alert) -> bool {
         if self.turned != alert.turned {
             *self = DeliveryProgress { turned: alert.turned, ..DeliveryProgress::default() };
@@ -172,8 +172,8 @@ impl DeliveryProgress {
         self.taken.insert(alert.id.clone());
     }
 
-    /// Once more; whether that was often enough to leave it out. What another address, token or hour may mend is not
-    /// counted.
+    /// Counts a rejection, and returns whether to skip the notification. Only rejections of its content count, because
+    /// other errors may clear with time, or with a corrected URL or token.
     fn was_refused(&mut self, alert: &Alert, status: StatusCode) -> bool {
         let by_what_it_says =
             [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
@@ -184,8 +184,10 @@ impl DeliveryProgress {
     }
 }
 
-/// What turned first of all that was not told, and when that was. Before anything was ever told, nothing, and the moment
-/// before: from then on no end of what is told is forgotten.
+/// The earliest revision with undelivered alerts, and those alerts.
+///
+/// Before the first delivery ever, it returns the preceding revision and no alerts. Committing that turns on delivery
+/// tracking in the State, so that the resolution of a delivered alert is never dropped.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     let pending = alert::undelivered(state);
     let first = pending.first()?.turned;
@@ -196,7 +198,7 @@ fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     Some((first, together.collect()))
 }
 
-/// Sends one message; only a 2xx says that it arrived.
+/// Posts one notification. Only a 2xx status counts as delivered.
 async fn post(settings: &Alerts, body: Bytes) -> Result<(), DeliveryError> {
     let url = Url::parse(&settings.webhook)
         .map_err(|error| DeliveryError::Settings(format!("webhook: {error}")))?;

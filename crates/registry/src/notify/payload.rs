@@ -1,5 +1,5 @@
-//! What a webhook is sent: the shape that Prometheus' Alertmanager sends to webhooks (version 4), which pagers, chats and
-//! ticket systems read already.
+//! Builds the body of an alert notification in Alertmanager's webhook format (version 4), which pagers, chat tools and
+//! ticket systems already accept.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::config::Alerts;
 
-/// When what is still the case ends, as Alertmanager writes it.
+/// Alertmanager's `endsAt` for an alert that is still firing.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 type LabelMap = BTreeMap<&'static str, String>;
@@ -45,8 +45,7 @@ struct PayloadAlert {
     fingerprint: String,
 }
 
-/// One message of one alert, as Alertmanager sends those that are grouped by all of their labels: what is over in it is
-/// over, whatever else goes on.
+/// The notification for one alert. Its group key includes every label, so that resolving it resolves no other alert.
 pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let kind = alert.kind.name();
     let labels = LabelMap::from([
@@ -91,7 +90,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         external_url: "",
         alerts: [payload],
     };
-    // Maps of words and numbers cannot fail to be written.
+    // Serializing cannot fail: the message holds only text and numbers.
     serde_json::to_vec(&message).unwrap_or_default().into()
 }
 

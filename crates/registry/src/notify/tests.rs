@@ -40,7 +40,7 @@ fn report(state: &mut State, raised: Vec<RaisedAlert>, resolved: Vec<reeve_domai
 }
 
 #[test]
-fn a_message_reads_as_one_of_alertmanagers() {
+fn a_notification_has_alertmanagers_format() {
     let mut state = with(1);
     let named = "docs/runbooks/TenantsNotReady.md";
     let kept = "https://wiki.example/reeve/TenantsNotReady.md";
@@ -91,7 +91,7 @@ fn a_message_reads_as_one_of_alertmanagers() {
 }
 
 #[test]
-fn runbooks_are_the_consoles_unless_the_settings_name_others() {
+fn runbook_links_point_to_the_console_unless_configured() {
     for (runbooks, console, expected) in [
         ("", None, "docs/runbooks/Test.md"),
         ("", Some("https://reeve.example"), "https://reeve.example/runbooks/Test.md"),
@@ -103,9 +103,9 @@ fn runbooks_are_the_consoles_unless_the_settings_name_others() {
 }
 
 #[test]
-fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
+fn state_changes_are_delivered_in_order_including_resolutions() {
     let mut state = with(3);
-    // What was over before anything was told is nothing to anybody.
+    // An alert that resolves before the first delivery is never sent.
     report(&mut state, Vec::new(), vec![raised(0).id()]);
     let (before, none) = next(&state).unwrap();
     assert_eq!((before, none.len()), (Revision(1), 0));
@@ -118,18 +118,18 @@ fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
     }
     let mut together = delivered.pop().unwrap();
     together.sort();
-    assert_eq!(together, ["vn-1", "vn-2"], "what turned at once");
+    assert_eq!(together, ["vn-1", "vn-2"], "alerts that changed at one revision go together");
     assert_eq!(delivered, [["vn-0"]]);
 }
 
 #[test]
-fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is() {
+fn only_repeated_rejections_of_the_content_skip_a_notification() {
     let mut state = with(0);
     report(&mut state, vec![raised(0), raised(1), raised(2)], Vec::new());
     let [first, second, third] = [0, 1, 2].map(|serial| &state.alerts[&raised(serial).id()]);
     let mut unwanted = DeliveryProgress::default();
     let bad = StatusCode::BAD_REQUEST;
-    // Three that turned together: one is taken, two are refused, each time anew.
+    // Three alerts of one revision: one is accepted, and two are rejected in every round.
     for time in 1..=REFUSALS_MAX {
         for alert in [first, second] {
             assert!(!unwanted.is_settled(alert));
@@ -142,13 +142,13 @@ fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is()
         unwanted.was_taken(third);
     }
     assert!([first, second, third].iter().all(|alert| unwanted.is_settled(alert)));
-    // The same alert has turned again: it is another message.
+    // When the same alert changes state again, that is a new notification.
     let mut again = first.clone();
     again.turned = Revision(99);
     assert!(!unwanted.is_settled(&again) && !unwanted.was_refused(&again, bad));
 }
 
-/// A webhook that answers the first requests with these statuses and later ones never, and keeps each request's head.
+/// A webhook that responds to the first requests with these statuses, then hangs. It records each request's head.
 async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Parts>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let settings = Alerts {
@@ -171,7 +171,7 @@ async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Part
 }
 
 #[tokio::test]
-async fn only_a_success_says_that_it_was_told() {
+async fn only_a_2xx_status_counts_as_delivered() {
     let (settings, received) =
         webhook(&[StatusCode::INTERNAL_SERVER_ERROR, StatusCode::FOUND, StatusCode::NO_CONTENT]).await;
     let token = tempfile::NamedTempFile::new().unwrap();
@@ -179,10 +179,10 @@ async fn only_a_success_says_that_it_was_told() {
     let settings = Alerts { token_file: token.path().into(), ..settings };
     let say = || post(&settings, Bytes::from_static(b"{\"a\":1}"));
     assert!(matches!(say().await, Err(DeliveryError::Refused(StatusCode::INTERNAL_SERVER_ERROR))));
-    // A redirect could lead the token anywhere.
+    // Redirects are not followed, because they could send the token anywhere.
     assert!(matches!(say().await, Err(DeliveryError::Refused(StatusCode::FOUND))));
     say().await.unwrap();
-    let failure = say().await.expect_err("it says nothing at all");
+    let failure = say().await.expect_err("the webhook never responds");
     assert!(matches!(failure, DeliveryError::Request(RequestError::Timeout { .. })), "{failure}");
     for request in received.lock().iter() {
         assert_eq!(request.method, "POST");
@@ -193,7 +193,7 @@ async fn only_a_success_says_that_it_was_told() {
 }
 
 #[tokio::test]
-async fn who_cannot_be_reached_is_named_without_what_may_be_a_key() {
+async fn an_unreachable_webhook_is_reported_without_the_secrets_in_its_url() {
     let settings = Alerts { webhook: "http://127.0.0.1:1/T0/s3cret?key=7".into(), ..Alerts::default() };
     let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
     assert!(
@@ -210,22 +210,22 @@ async fn who_cannot_be_reached_is_named_without_what_may_be_a_key() {
 }
 
 #[test]
-fn pauses_grow_and_end() {
+fn the_pause_doubles_up_to_a_limit() {
     let seconds: Vec<u64> = [0, 1, 2, 6, 7, 31, 32, u32::MAX].map(|failed| pause(failed).as_secs()).into();
     assert_eq!(seconds, [1, 2, 4, 60, 60, 60, 60, 60]);
     assert!(pause(0) > Duration::ZERO);
 }
 
 #[tokio::test]
-async fn whoever_shows_a_certificate_that_nobody_vouches_for_is_told_nothing() {
+async fn nothing_is_sent_to_a_server_with_an_untrusted_certificate() {
     let options = reeve_support::s3::Options::default();
     let server = reeve_support::s3::Server::start(options).await.unwrap();
     let settings = Alerts { webhook: format!("{}/hook", server.endpoint()), ..Alerts::default() };
     let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
     assert!(failure.contains("not trusted"), "{failure}");
-    assert_eq!(server.requests(), Vec::<String>::new(), "nothing was said to it");
+    assert_eq!(server.requests(), Vec::<String>::new(), "the server got no request");
     let trusting = Alerts { ca_file: server.ca_file(), ..settings };
-    // It is a store of backups and no webhook, and says so.
+    // With its CA trusted, the request arrives. The server is an S3 mock, so it rejects the request.
     let failure = post(&trusting, Bytes::new()).await.unwrap_err();
     assert!(matches!(failure, DeliveryError::Refused(_)), "{failure}");
 }

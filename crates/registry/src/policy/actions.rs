@@ -1,4 +1,4 @@
-//! Gives each RPC the permission that roles need, and its action in policies with that action's groups and words.
+//! Maps each RPC to the permission that roles need, and to its policy action with that action's groups and description.
 //!
 //! The match is exhaustive, so a new RPC fails the build here.
 
@@ -10,10 +10,10 @@ use reeve_proto::Rpc;
 
 const READ: &str = "read";
 const CHANGE: &str = "change";
-/// Can lose a tenant's data or its backups. A call that does so only with some arguments stays out of this group: its
-/// command implies an action that is in it.
+/// The actions that can lose a tenant's data or backups. A call that does so only with some arguments is not in this
+/// group. Instead, its command implies another action that is.
 const DESTROY: &str = "destroy";
-/// Gives the caller a tenant's data.
+/// The actions that give the caller a tenant's data.
 pub(super) const DATA: &str = "data";
 
 pub(super) const DROP_DATA: &str = "tenant.drop_data";
@@ -26,7 +26,7 @@ pub(super) struct Row {
     pub permission: Action,
     pub name: &'static str,
     pub groups: &'static [&'static str],
-    /// For an approver, with `{}` for the tenants.
+    /// The description shown to an approver. `{}` stands for the tenants.
     words: Option<&'static str>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn is_destructive(name: &str) -> bool {
     BY_NAME.get(name).is_some_and(|row| row.groups.contains(&DESTROY))
 }
 
-/// Completes "asks to".
+/// Describes an action on a target, as a phrase that follows "asks to".
 pub fn in_words(name: &str, target: &str) -> String {
     match BY_NAME.get(name).and_then(|row| row.words) {
         Some(words) => words.replace("{}", target),
@@ -135,8 +135,8 @@ fn row(rpc: Rpc) -> Row {
             change(ChangeTenant, "credential.rotate", "rotate the password of {}"),
 
         Rpc::CdcGetStream | Rpc::CdcListStreams => plain(ReadTenant),
-        // A stream hands over every row, as an export does, and an edit can redirect or unmask it. The others only act
-        // on a sink that was allowed so.
+        // A stream discloses every row, as an export does, and an edit can redirect or unmask it. The other calls
+        // only affect a sink that was already allowed.
         Rpc::CdcCreateStream =>
             Row::new(ExportTenant, "cdc.create", &[CHANGE, DATA], "stream every change of {} to a sink"),
         Rpc::CdcUpdateStream =>
@@ -176,7 +176,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::GroupRestartGroup => change(ChangeGroup, "group.restart", "restart the group of {}"),
         Rpc::GroupManageReplication =>
             change(ChangeGroup, "group.set_replication", "change the replication of {}"),
-        // It lengthens certificates and delays revocations.
+        // A longer limit extends certificate lifetimes and delays revocations, so it needs the cluster's permission.
         Rpc::GroupSetOfflineLimit =>
             change(ChangeCluster, "group.set_offline_limit", "change how long the group of {} may work offline"),
 
@@ -322,7 +322,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::ErasureEraseTenant =>
             Row::new(DeleteTenant, "tenant.erase", &[CHANGE, DESTROY], "erase {} with all backups"),
         Rpc::ErasureGetErasure | Rpc::LoginListLogins => plain(ReadTenant),
-        // An error may quote rows, so every rule about reading them applies.
+        // A logged error may quote rows, so reading errors is authorized like reading the database.
         Rpc::LoginCreateReadOnlyLogin | Rpc::UsageReadErrors =>
             Row::new(CreateReadOnlyLogin, "login.read_only", &[DATA], "read the database of {}"),
         Rpc::LoginCreateReadWriteLogin =>
@@ -370,7 +370,7 @@ fn row(rpc: Rpc) -> Row {
     }
 }
 
-/// Further actions of calls that make several kinds of change. A command's description or its effect names them.
+/// Additional actions for calls that make several kinds of change. A command's description or effect selects them.
 #[rustfmt::skip]
 pub(super) fn variants() -> Vec<Row> {
     use Action::*;
@@ -411,7 +411,10 @@ mod tests {
             );
             assert!(permission != Action::DeleteTenant || row.groups.contains(&DESTROY), "{name}");
             assert!(permission != Action::ExportTenant || row.groups.contains(&DATA), "{name}");
-            assert!(row.words.is_none() || rules::permission_of(name).is_some(), "{name} is no action");
+            assert!(
+                row.words.is_none() || rules::permission_of(name).is_some(),
+                "{name} is not a policy action"
+            );
             assert_eq!(BY_NAME[name], row, "{name} has two rows that differ");
         }
     }

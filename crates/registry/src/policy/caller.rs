@@ -25,11 +25,11 @@ pub struct Caller {
     pub(super) sign_in: Option<Arc<SignIn>>,
 }
 
-/// What admission found out about an API token or a session. It is forwarded to the leader with the caller.
+/// The result of authenticating an API token or a session. It is forwarded to the leader with the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {
-    /// Of the token or the cookie. None if the session is held by a certificate.
+    /// The hash of the token or the cookie. `None` for a session that is bound to a certificate.
     pub secret_hash: Option<Hash>,
     pub groups: Vec<String>,
     pub at: Option<Stamp>,
@@ -63,8 +63,8 @@ impl Caller {
         self.sign_in.as_ref().map_or(&[], |sign_in| sign_in.groups.as_slice())
     }
 
-    /// When the identity provider confirmed the person. None for API tokens and for enrolled certificates, which renew
-    /// themselves, and for the browser sessions that those start.
+    /// When the identity provider confirmed the person. `None` for API tokens, for enrolled certificates, and for
+    /// browser sessions started with an enrolled certificate.
     pub fn signed_in(&self) -> Option<Stamp> {
         self.sign_in.as_ref()?.at
     }
@@ -94,7 +94,7 @@ impl Caller {
         self.spiffe.as_ref()
     }
 
-    /// The agent's name, when it is one.
+    /// The agent's name, if the caller is an agent.
     pub fn agent(&self) -> Option<Name> {
         match self.spiffe.as_ref()?.kind() {
             Kind::Agent(name) => Name::parse(name).ok(),
@@ -102,7 +102,7 @@ impl Caller {
         }
     }
 
-    /// The node's number, when it is one.
+    /// The node's id, if the caller is a node.
     pub fn node(&self) -> Option<u64> {
         match self.spiffe.as_ref()?.kind() {
             Kind::Node(id) => Some(*id),

@@ -1,4 +1,4 @@
-//! Checks the credentials that expire, and what their holders may not do with them.
+//! Checks that API tokens and sessions are still valid, and restricts what their holders may do.
 
 use reeve_domain::access::identity::{self, session, token};
 use reeve_domain::access::principal::MintToken;
@@ -57,7 +57,7 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
 
 /// Returns why the holder of a token or a session may not make this call.
 pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
-    // Whoever chooses what protects the key ring can open a snapshot, and with it the CA's key.
+    // Control of the key provider or the recovery key would let the caller decrypt a snapshot, and so the CA's key.
     if matches!(rpc, Rpc::KeySetKeyProvider | Rpc::KeySetRecoveryKey) {
         return Err(
             "a session or an API token cannot choose what protects the keys; use an enrolled admin's certificate",
@@ -66,8 +66,8 @@ pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     check_limited_token(state, caller, rpc)
 }
 
-/// Keeps an API token that is limited to tenants from every call that may show or change more. A new read is refused
-/// until it is listed here.
+/// Refuses a tenant-scoped API token every call that could show or change anything outside its scope. Reads are
+/// refused unless they are listed here.
 fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
     let principal = caller.secret_hash().and_then(|_| state.principals.get(&**caller.id()));
     if principal.is_none_or(|principal| principal.scope == Scope::Fleet) {
@@ -76,7 +76,7 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     let action = super::action(rpc);
     let is_allowed = match action {
         Action::KnowSelf | Action::ResolveTenant | Action::ReadCredential => true,
-        // Its permit names the tenant.
+        // The permit for a scoped change names the tenant, and checks it against the scope.
         _ if super::is_change(action) => action.is_scoped(),
         _ => matches!(
             rpc,

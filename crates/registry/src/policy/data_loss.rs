@@ -1,6 +1,6 @@
 //! Finds the pushed files that drop data, among those that a migration or a rollout runs.
 //!
-//! The registry reads the files itself, because a mark that the pusher set could not be trusted.
+//! The registry parses the files itself, because it could not trust a flag that the pushing client sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +15,14 @@ use reeve_domain::{State, Tenant};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Kind, callbacks, chunks};
 
-/// The leader reads files while it checks a proposal, so a larger one counts as dropping data.
+/// Larger files are not parsed, and count as dropping data. The leader parses while it checks a proposal.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const CACHED_MAX: usize = 50_000;
-/// The most objects that one file's line names, and the most characters of each.
+/// The most objects listed for one file. `OBJECT_CHARS_MAX` limits the length of each name.
 const OBJECTS_MAX: usize = 10;
 const OBJECT_CHARS_MAX: usize = 160;
 
-/// A cache by content.
+/// Caches each file's result by the hash of its content.
 static FOUND: Mutex<BTreeMap<Hash, Option<String>>> = Mutex::new(BTreeMap::new());
 
 /// The layout and the options by which a file is parsed.
@@ -36,7 +36,7 @@ pub(super) fn fingerprint(channel: &Channel) -> Hash {
     digest::of(&(&channel.layout, channel.options(), &channel.versions, &channel.repeatables))
 }
 
-/// Of the files that take a tenant forward to a version.
+/// The losses in the files that migrate a tenant forward to `target`.
 pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
     let Some(channel) = state.schemas.get(&tenant.schema.channel) else {
         return Losses::new();
@@ -46,7 +46,7 @@ pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
     of_channel(state, channel, lacking, versions::lacks_repeatables(state, tenant))
 }
 
-/// Of the files that a rollout runs on its way forward. Repeatable files count while a tenant lacks them.
+/// The losses in the files that a rollout runs forward. Repeatable files count while any tenant has not run them.
 pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     let Some(channel) = state.schemas.get(&rollout.channel).filter(|_| rollout.jobs.is_none()) else {
         return Losses::new();
@@ -57,7 +57,7 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     of_channel(state, channel, from + 1..=rollout.to, repeats)
 }
 
-/// Of the changed files in a push that an open rollout or migration would run without another call.
+/// The losses in a push's changed files that an open rollout or migration would run without another call.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
@@ -68,7 +68,7 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
         return Losses::new();
     };
     let due = || channel.versions.iter().take(target as usize);
-    // A new version comes after the target, unless it replaces others.
+    // An added version comes after the target and so does not run, unless the push replaces existing versions.
     let versions = push.versions.iter().filter(|new| push.replace || due().any(|old| old.name == new.name));
     let is_new = |file: &Migration, old: &[Migration]| old.iter().all(|old| old.file != file.file);
     let versions = versions.filter(|file| is_new(file, &channel.versions));
@@ -81,7 +81,7 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     )
 }
 
-/// Of these versions, of the callbacks, which run with every migration, and if `repeats` of the repeatable files.
+/// The losses in these versions and in the callbacks, which always run. With `repeats`, also in the repeatable files.
 pub(super) fn of_channel(
     state: &State,
     channel: &Channel,
@@ -116,7 +116,7 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         .chunks
         .iter()
         .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()).filter(|bytes| !bytes.is_empty()));
-    // Only a push's dry run lacks chunks, or has empty stand-ins: the push itself is refused without them.
+    // Chunks are missing or empty only in a push's dry run. A real push is refused without them.
     let stored = stored.collect::<Option<_>>()?;
     let found = match parse(rules, kind, migration, stored) {
         Some(parsed) => parsed

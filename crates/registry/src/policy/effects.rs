@@ -32,13 +32,13 @@ pub(super) struct Effects {
     pub shows_tenants: bool,
     /// Further resources, each with its action.
     pub others: Vec<(&'static str, Resource)>,
-    /// Tenants before and after a change of their attributes.
+    /// Each tenant whose attributes change, before and after the change.
     pub changes: Vec<(Resource, Resource)>,
-    /// Tenants and the copies that get their data.
+    /// Each copied tenant, and the copy that gets its data.
     pub copies: Vec<(Resource, Resource)>,
-    /// The files that drop data, among those that it runs.
+    /// The files that the command runs and that drop data.
     pub losses: Losses,
-    /// The channel whose files it runs.
+    /// The channel whose files the command runs.
     pub channel: Option<Name>,
 }
 
@@ -206,7 +206,7 @@ impl Effects {
         self.shows_tenants = true;
     }
 
-    /// A group without tenants counts as the fleet, in the group's region.
+    /// Adds a group's tenants. An empty group is checked as a resource that has only the group's region.
     fn group(&mut self, state: &State, name: &Name) {
         self.tenants = placed(state, name);
         if let Some(group) = state.groups.get(name).filter(|_| self.tenants.is_empty()) {
@@ -215,7 +215,7 @@ impl Effects {
         }
     }
 
-    /// Whoever creates a service's credential can read the passwords in its scope.
+    /// Creating a service's credential amounts to reading the passwords in its scope.
     fn credential(&mut self, state: &State, role: Role, scope: &BTreeSet<TenantId>) {
         if role == Role::Service {
             let is_in_scope = |id: &&TenantId| scope.is_empty() || scope.contains(*id);
@@ -232,7 +232,7 @@ impl Effects {
     fn export_to_sink(&mut self, source: &cdc::Source) {
         self.shows_tenants = true;
         if source.channel().is_some() {
-            // The fleet stands for the channel's later tenants.
+            // Also check the fleet, to cover tenants that join the channel later.
             self.on_fleet(self.action);
             for action in &self.implied {
                 self.others.push((*action, Resource::default()));
@@ -240,7 +240,7 @@ impl Effects {
         }
     }
 
-    /// The tenants go to a group, or else a region.
+    /// Adds the effects of moving the tenants to `to`, which names a group or a region.
     fn relocate(&mut self, state: &State, action: &'static str, to: Option<&Name>) {
         let Some(to) = to else {
             return;
@@ -256,7 +256,7 @@ impl Effects {
         }
     }
 
-    /// A new tenant gets the data and the labels of `original`.
+    /// Adds the effects of copying the data and labels of `original` to a new tenant.
     fn copy(&mut self, state: &State, original: &TenantId, slug: Option<&str>) {
         let before = Resource::of_id(state, original);
         let deleted = backup::deleted::get(state, original).map(|gone| &gone.profile.regions);
@@ -275,7 +275,7 @@ impl Effects {
     }
 
     fn add_store(&mut self, state: &State, order: &backup::store::Add) {
-        // The window ends too if a store that does not work takes the place of the region's.
+        // Replacing a region's store can also shorten its recovery window, because the new store may not work.
         let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
         let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
         if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
@@ -331,7 +331,7 @@ impl Effects {
         self.losses = losses;
     }
 
-    /// Only the tenants that have yet to run a file lose data by it. Pinned ones count, since a pin can be lifted.
+    /// Counts a file's losses only for tenants that have not run it. Pinned tenants count, since a pin can be lifted.
     fn migrate_forward(&mut self, state: &State, target: u32) {
         let mut known = BTreeMap::new();
         for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {
@@ -348,7 +348,7 @@ impl Effects {
         self.losses = known.into_values().flatten().collect();
     }
 
-    /// `rollout exec` may resume the open rollout instead.
+    /// Includes the open rollout's tenants, because `rollout exec` may resume that rollout instead of starting one.
     fn start_rollout(&mut self, state: &State, order: &rollout::Start) {
         let mut tenants: BTreeSet<TenantId> = selected(state, &order.channel, &order.selection).collect();
         let open = rollout::open(state, &order.channel);
@@ -374,7 +374,7 @@ fn selected<'a>(
     tenants.filter(move |tenant| selection.holds(state, tenant)).map(|tenant| tenant.id.clone())
 }
 
-/// The tenants, also deleted ones, whose backups or WAL a store may hold, as the original or as a copy.
+/// The tenants, including deleted ones, whose backups or WAL a store may hold, as originals or as copies.
 fn stored_with(state: &State, store: &Name) -> BTreeSet<TenantId> {
     let holds = |name: &Name| {
         name == store || backup::store::copy::copy_of(state, name).is_some_and(|copy| copy.name == *store)

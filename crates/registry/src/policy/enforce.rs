@@ -21,11 +21,11 @@ use super::data_loss::{self, Losses};
 use super::effects::{self, Effects};
 use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
 
-/// The most kinds of tenant in one approval.
+/// The most distinct combinations of tenant attributes in one approval.
 const RESOURCES_MAX: usize = 200;
 /// The most files that a request's summary names.
 const LOSSES_MAX: usize = 10;
-/// Stands for the policy where the caller's role may only ask. No stored policy can have this name.
+/// Used as the policy's name when the caller's role may only request access. No stored policy can have this name.
 pub const ACCESS_REQUEST: &str = "(access request)";
 
 /// The call that a proposal comes from, for the leader's check.
@@ -45,7 +45,7 @@ pub struct Need {
     permission: Action,
     tenants: Vec<TenantId>,
     slugs: BTreeSet<String>,
-    /// Whether the requester must not learn one of the slugs.
+    /// Whether one of the slugs is hidden from the requester.
     has_hidden: bool,
     resources: HashMap<ResourceKey, Resource>,
     /// The destructive actions that the call amounts to, in addition to its own.
@@ -57,12 +57,12 @@ pub struct Need {
     label_changes: BTreeSet<String>,
     /// Whether the change frees the tenant from a rule. The approval is then for exactly these label changes.
     lifts_rule: bool,
-    /// Since when the requester has its name, if someone else may have had it before.
+    /// When the requester got its name, if another identity may have had that name before.
     requester_since: Option<Stamp>,
 }
 
 impl Need {
-    /// What an approval is bound to: the request's fields, and the tenants, files and losses that they stand for now.
+    /// The hash that an approval is bound to: the request's fields, and the tenants, files and losses they now select.
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
@@ -77,7 +77,7 @@ impl Need {
         }
     }
 
-    /// What the command would do, in words that complete "asks to".
+    /// Describes what the command would do, as a phrase that follows "asks to".
     pub fn summary(&self, target: &str, command: &Command) -> String {
         let actions = std::iter::once(&self.action).chain(&self.destructive);
         let parts: Vec<String> = actions.map(|action| in_words(action, target)).collect();
@@ -98,7 +98,7 @@ impl Need {
             let id = identity::profile::short_id(&order.principal);
             words += &format!(" ({id} becomes {})", order.profile);
         }
-        // The request's fields are cut off where they are long, and the sink comes after the masking rules.
+        // Name the sink here. The approver sees the request's fields truncated, and long masking rules could hide it.
         if let Command::Cdc(cdc::Order::Create(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }
@@ -176,7 +176,7 @@ impl Permit {
         Ok(need)
     }
 
-    /// Evaluates the policies for a call about the fleet that has an action of its own but proposes nothing.
+    /// Evaluates the policies for a fleet-wide call that has its own action but proposes no command.
     pub fn check_read(&self, state: &State, rpc: Rpc) -> Result<(), Denied> {
         let scope = self
             .caller
@@ -224,7 +224,7 @@ pub(super) fn check_again(
     let used = entry.seed.approval.as_ref().and_then(|id| approval::get(state, id).ok());
     match used.zip(call.fields) {
         Some((used, fields)) if used.request.content == need.content(&fields) => Ok(()),
-        // A tenant has changed since the other node evaluated it, so it must do so again.
+        // A tenant has changed since the receiving node evaluated the policies, so that node must evaluate them again.
         _ => Err(Refusal::PolicyChanged),
     }
 }
@@ -240,7 +240,7 @@ fn evaluate(
         return Err(Denied::Unknown(caller.id().to_string()));
     };
     let name = policy_action(rpc);
-    // Giving up a password must always work, or rotations would wait for it.
+    // Acknowledging a new password must always be allowed, or rotations would stall.
     let is_free = rules::is_exempt(name)
         || matches!(command, Command::AcknowledgeCredential(_))
         || rules::is_safeguarded(state, &principal.id, name);
@@ -262,7 +262,7 @@ fn evaluate(
         let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
         tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
     }
-    // A leader of an earlier release would compute another content.
+    // Add these only from release 0.3 on, because an older leader would compute a different content hash.
     if let Some(need) = &mut tally.need
         && state.cluster.version >= version::RELEASE_0_3
     {
@@ -276,7 +276,7 @@ fn evaluate(
         };
     }
     match tally.need {
-        // A decision is itself the second person's act.
+        // Approving or rejecting a request never needs an approval itself.
         _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
         Some(need) if need.resources.len() > RESOURCES_MAX => Err(Denied::Policy {
             message: format!(
@@ -305,7 +305,7 @@ struct Tally<'a> {
     scope: &'a Scope,
     effects: &'a Effects,
     permission: Action,
-    /// The action without which a tenant is hidden from the caller.
+    /// The action that the caller must be allowed on a tenant in order to see it.
     seeing: &'static str,
     need: Option<Need>,
     lifts_rule: bool,

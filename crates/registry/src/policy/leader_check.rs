@@ -27,13 +27,13 @@ struct ForwardedCaller {
     spiffe: Option<String>,
     certificate: Option<[u8; 32]>,
     source: SocketAddr,
-    /// See `for_root_key`. Left out otherwise, because older nodes reject unknown fields.
+    /// See `for_root_key`. Omitted when false, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_root_key: bool,
-    /// Left out for a caller with an enrolled certificate, for the same reason.
+    /// Omitted for a caller with an enrolled certificate, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
-    /// Left out unless policies apply, which needs nodes that know it.
+    /// Omitted unless policies apply. They apply only once every node knows this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     call: Option<CheckedCall>,
 }
@@ -98,7 +98,7 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
 }
 
 impl LeaderCheck {
-    /// Accepts a proposal, or returns the refusal that the state machine would.
+    /// Accepts a proposal, or returns the refusal that the state machine would return.
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         self.check_role(state, proposal)?;
         match &proposal.entry.actor {

@@ -4,7 +4,7 @@
 //! rpc ─► action ─► RoleGrant (caller, role)   ─► Permit (which tenant) ─► Cedar policies ─► propose ─► consensus
 //!                                                                                    leader: LeaderCheck again
 //! ```
-//! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
+//! Only this module can create a `Permit`: the type has no public field and no other constructor.
 
 mod actions;
 mod caller;

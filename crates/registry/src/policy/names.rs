@@ -1,11 +1,11 @@
-//! Warns of people, services and tenants that a policy names and that do not exist.
+//! Warns when a policy names a person, service or tenant that does not exist.
 
 use reeve_domain::State;
 use reeve_domain::access::role::Role;
 
 use super::{RoleGrant, rules};
 
-/// The most characters in which a near match differs.
+/// The most characters by which a suggested name may differ.
 const DIFFERENCE_MAX: usize = 2;
 
 /// The type and the id of each entity that a rule can match. Tenants that are hidden from the caller are left out.
@@ -27,7 +27,7 @@ pub fn known(state: &State, grant: &RoleGrant<'_>) -> Vec<(&'static str, String)
     known
 }
 
-/// `None` if the entity is known, or of a type that the registry has no list of.
+/// The warning for an unknown entity. `None` if the entity is known, or if the registry does not track its type.
 pub fn warning(known: &[(&str, String)], kind: &str, id: &str) -> Option<String> {
     let list = match kind {
         "Person" | "Service" => "reeve principal ls",
@@ -46,7 +46,8 @@ pub fn warning(known: &[(&str, String)], kind: &str, id: &str) -> Option<String>
     Some(format!("{kind}::{id:?} matches nothing that exists now; {advice}"))
 }
 
-/// 0 for `sam` and `sso/sam-3f9a1c2e` or `token/sam`. `None` unless they are that alike, or differ by a typing error.
+/// The distance between two names, or `None` if they differ by more than a typo. It is 0 between `sam` and
+/// `sso/sam-3f9a1c2e` or `token/sam`.
 fn distance(written: &str, name: &str) -> Option<usize> {
     let bare = name.split_once('/').map_or(name, |(_, bare)| bare);
     let stem = name.strip_prefix("sso/").and_then(|rest| rest.rsplit_once('-'));

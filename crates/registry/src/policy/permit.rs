@@ -55,7 +55,7 @@ pub enum Denied {
     /// The role does not allow the action.
     #[error("the role {} lacks the permission {}; ask an admin for another role", role.as_str(), action.as_str())]
     WrongRole { role: Role, action: Action },
-    /// The tenant is outside the caller's scope: to be answered as if it did not exist.
+    /// The tenant is outside the caller's scope. The API responds as if it did not exist.
     #[error("no such tenant")]
     OutOfScope,
     /// A policy forbids it. The message names the policy.
@@ -71,7 +71,7 @@ impl Denied {
         }
     }
 
-    /// For a call whose response would name a hidden tenant.
+    /// The denial of a call whose response would name a hidden tenant.
     pub fn hidden_by(policy: &Arc<str>) -> Denied {
         Denied::Policy {
             policy: policy.clone(),
@@ -92,7 +92,7 @@ pub struct RoleGrant<'a> {
     visibility: Option<Visibility<'a>>,
 }
 
-/// Looks the caller up and checks its role, and for a read of the fleet the policies. Does not check any tenant.
+/// Looks up the caller and checks its role. For a fleet-wide read, also checks the policies. Checks no tenant.
 pub fn authorize_role<'a>(
     state: &'a State,
     caller: &'a Caller,
@@ -135,7 +135,7 @@ impl<'a> RoleGrant<'a> {
             && self.visibility().is_none_or(is_shown)
     }
 
-    /// Whether this id is in the caller's scope. For deleted tenants.
+    /// Whether the caller may see the tenant with this id. Unlike `sees`, it works for deleted tenants.
     pub fn sees_id(&self, tenant: &TenantId) -> bool {
         self.in_scope(Some(tenant)) && self.hiding(tenant).is_none()
     }
@@ -195,7 +195,7 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        // A role may ask for access to the tenants that it may read.
+        // A role that may only request this access may do so for the tenants that it may read.
         let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         role::decide(*role, scope, action, tenant) == Decision::Permit
     }

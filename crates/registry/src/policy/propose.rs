@@ -78,7 +78,7 @@ pub async fn propose(
     say(node, permit, intent.into(), timeout, None).await
 }
 
-/// Like `propose`, for a node's removal under the removal permit.
+/// Like `propose`, for removing a node while the caller holds the `RemovalPermit`.
 pub async fn propose_with_permit(
     node: &NodeContext,
     permit: Permit,
@@ -120,12 +120,12 @@ async fn say(
     answer
 }
 
-/// Applies the command to a copy of `state`, without proposing it. Only the copy stores the request id: an id used for
-/// another request is refused, and this one stays usable.
+/// Applies the command to a copy of `state`, without proposing it. A request id that another request has used is
+/// refused, but a dry run does not use up its own id.
 pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());
-    // The state's clock stands still while nothing is written, so a time that has passed would lie in its future.
+    // Use the current time. The State's clock advances only with writes, so a past time could look like a future one.
     entry.stamp = crate::controllers::now(state);
     let applied = apply(&mut copy, &entry);
     (copy, applied)
@@ -134,7 +134,7 @@ pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (Sta
 fn entry(permit: Permit, intent: Intent) -> Entry {
     Entry {
         format: FORMAT,
-        // The leader writes its own time into it.
+        // The leader sets the timestamp.
         stamp: Stamp(0),
         actor: permit.actor,
         principal_rev: permit.principal_rev,

@@ -19,8 +19,8 @@ use crate::node::context::NodeContext;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Kinds of refusal that are written singly within a window, for each caller. All unauthenticated callers count as one,
-/// so that they cannot crowd out the refusals of principals.
+/// The most kinds of refusal recorded individually for one caller in a window. All unauthenticated callers count as
+/// one, so that they cannot crowd out the refusals of principals.
 const KINDS_PER_CALLER_MAX: usize = 10;
 const KINDS_MAX: usize = 100;
 const WHY_CHARS_MAX: usize = 300;
@@ -28,7 +28,7 @@ const ANONYMOUS: &str = "anonymous";
 /// Stands for several callers or actions in a summary.
 const SEVERAL: &str = "several";
 
-/// The refusals of this node whose window is open, with the number of their repeats.
+/// The kinds of refusal that this node has seen in the current window, each with its number of repeats.
 #[derive(Clone, Debug, Default)]
 pub struct RefusalLog(Arc<Mutex<HashMap<Kind, u64>>>);
 
@@ -52,7 +52,7 @@ impl Kind {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. Returns its kind if that opens a window.
+    /// Counts a refusal. Returns its kind if it is the first, and so starts a new window.
     fn count(&self, mut kind: Kind) -> Option<Kind> {
         let mut open = self.0.lock();
         if !open.contains_key(&kind) {
@@ -100,10 +100,10 @@ pub fn audit_refusal(node: &NodeContext, caller: &str, address: SocketAddr, acti
     });
 }
 
-/// A record that cannot be committed goes to this node's log instead.
+/// Commits the audit record. If that fails, logs the refusal on this node instead.
 async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String) {
     let published = node.consensus.published();
-    // The record's encrypted address is the refused caller's.
+    // Propose as this node, but with the refused caller's address, which the record stores encrypted.
     let own = Caller::new(Some(node.signer.spiffe()), None, address);
     let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
     let permit = permit.filter(|_| published.state.cluster.version >= version::RELEASE_0_2);

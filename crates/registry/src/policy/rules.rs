@@ -17,7 +17,7 @@ use crate::controllers::wall;
 
 pub const POLICY_APPLY: &str = "policy.apply";
 pub const POLICY_REMOVE: &str = "policy.remove";
-/// Older sets of policies stay parsed for the reads that still use them.
+/// How many parsed policy sets are cached. Reads of an older State may still need an older set.
 const ENGINES_KEPT: usize = 8;
 
 /// Every action that policies can name, sorted.
@@ -28,7 +28,7 @@ static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
 
 type Engines = Vec<(Hash, Arc<Engine>)>;
 
-/// A cache by content, so it needs no owner: any State with the same digest has the same policies.
+/// Caches parsed policies by digest. It can be global, because States with the same digest have the same policies.
 static ENGINES: LazyLock<ArcSwap<Engines>> = LazyLock::new(ArcSwap::default);
 static PARSING: Mutex<()> = Mutex::new(());
 
@@ -50,7 +50,7 @@ pub(super) fn is_exempt(name: &str) -> bool {
     [Action::Join, Action::KnowSelf, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
 }
 
-/// Whether the last admin's safeguard allows this action.
+/// Whether the action is allowed regardless of policies, so that they cannot lock out the last admin.
 pub fn is_safeguarded(state: &State, principal: &str, name: &str) -> bool {
     (name == POLICY_APPLY || name == POLICY_REMOVE || name == Action::ReadAccess.as_str())
         && is_last_resort(state, principal, wall().max(state.clock))

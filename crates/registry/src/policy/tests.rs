@@ -19,7 +19,7 @@ use reeve_proto::Rpc;
 use super::*;
 use reeve_consensus::ForwardedProposal;
 
-/// Who may call what. `n`ode, a`g`ent, `s`ervice, `o`perator, a`u`ditor, `a`dmin; `-` may not.
+/// The roles that may call each RPC: `n`ode, a`g`ent, `s`ervice, `o`perator, a`u`ditor, `a`dmin. `-` means denied.
 const MATRIX: &str = include_str!("../../tests/golden/permissions.txt");
 
 const LETTERS: [(Role, char); 6] = [
@@ -31,7 +31,7 @@ const LETTERS: [(Role, char); 6] = [
     (Role::Admin, 'a'),
 ];
 
-/// What the table says.
+/// Whether `MATRIX` allows a role to call an RPC.
 pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
     let row = MATRIX.lines().find(|line| line.split_whitespace().next() == Some(rpc.path()));
     let letters = row.and_then(|row| row.split_whitespace().nth(1));
@@ -42,7 +42,7 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // These have the effect of creating a join token, revoking a principal or reading rows, so the same policies guard them.
+    // These amount to creating a join token, revoking a principal or reading rows, so they share those actions.
     let shared = [
         Rpc::IdentityRevokeApiToken,
         Rpc::IdentityCreateEnrollmentToken,
@@ -87,7 +87,7 @@ fn state() -> State {
 
 /// `UPDATE=1` adds the rows of new calls. It never changes or removes a row.
 #[test]
-fn every_role_may_call_exactly_this() {
+fn each_roles_permissions_match_the_golden_file() {
     let state = state();
     let mut rpcs = Rpc::ALL.to_vec();
     rpcs.sort_by_key(|rpc| {
@@ -117,7 +117,7 @@ fn every_role_may_call_exactly_this() {
 }
 
 #[test]
-fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_behind() {
+fn re_enrolling_a_revoked_principal_does_not_revive_its_old_certificates() {
     let mut state = state();
     let ehr = id(Role::Service);
     let enrolled = |seconds: u64| Peer {
@@ -135,17 +135,17 @@ fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_beh
         principal::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
     };
     enrol(&mut state, 100);
-    assert!(knows(&state, 50), "a second copy of a service lets the first one be");
+    assert!(knows(&state, 50), "enrolling a second replica keeps the first valid");
     principal::revoke(&mut state, ehr).unwrap();
     assert!(!knows(&state, 50));
     enrol(&mut state, 200);
-    assert!(!knows(&state, 50) && knows(&state, 200), "whoever stole it is out");
+    assert!(!knows(&state, 50) && knows(&state, 200), "the old certificate is refused");
     enrol(&mut state, 300);
-    assert!(!knows(&state, 50) && knows(&state, 200), "and stays out");
+    assert!(!knows(&state, 50) && knows(&state, 200), "the old certificate is still refused");
 }
 
 #[test]
-fn nobody_is_known_without_a_certificate_and_nobody_is_once_revoked() {
+fn callers_without_a_certificate_and_revoked_callers_are_denied() {
     let mut state = state();
     let nobody = Caller::new(None, None, "10.0.0.9:1".parse().unwrap());
     assert!(matches!(decide(&state, &nobody, Action::KnowSelf, None), Err(Denied::NoIdentity)));
@@ -192,7 +192,7 @@ fn fence() -> Command {
 }
 
 #[test]
-fn the_gate_decides_by_the_command_and_not_by_what_it_is_called() {
+fn the_leader_derives_the_action_from_the_command() {
     let state = state();
     let harmless = permit(&state, Role::Service, Action::KnowSelf);
     let smuggled = LeaderCheck.admit(&state, &proposal(&harmless, fence()));
@@ -202,7 +202,7 @@ fn the_gate_decides_by_the_command_and_not_by_what_it_is_called() {
 }
 
 #[test]
-fn the_gate_holds_a_proposal_to_the_caller_that_was_seen() {
+fn the_leader_requires_the_actor_to_be_the_authenticated_caller() {
     let state = state();
     let operator = permit(&state, Role::Operator, Action::ChangeGroup);
     let mut posed = proposal(&operator, fence());
@@ -217,7 +217,7 @@ fn the_gate_holds_a_proposal_to_the_caller_that_was_seen() {
 }
 
 #[test]
-fn pilot_founder_and_joiner_propose_their_own_commands_only() {
+fn controller_bootstrap_and_join_actors_propose_only_their_own_commands() {
     let state = state();
     let joiner = for_joiner(&state, &Caller::new(None, None, "10.0.0.9:1".parse().unwrap()));
     for actor in [Actor::Pilot, Actor::Founder, Actor::Joiner] {
@@ -230,7 +230,7 @@ fn pilot_founder_and_joiner_propose_their_own_commands_only() {
 }
 
 #[test]
-fn what_was_revoked_on_the_way_is_turned_away_by_the_leader() {
+fn the_leader_refuses_a_caller_revoked_after_authorization() {
     let before = state();
     let operator = permit(&before, Role::Operator, Action::ChangeGroup);
     let mut after = before.clone();
@@ -277,7 +277,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
 }
 
 #[test]
-fn an_agent_speaks_for_itself_alone() {
+fn an_agent_may_report_only_about_itself() {
     let state = state();
     let agent = permit(&state, Role::Agent, Action::ServeAsAgent);
     let report = |name: &str| {
@@ -290,7 +290,7 @@ fn an_agent_speaks_for_itself_alone() {
 }
 
 #[test]
-fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
+fn a_node_may_remove_only_itself_and_admit_only_its_successor() {
     let state = state();
     let node = permit(&state, Role::Node, Action::KnowSelf);
     let remove_node = |id| Command::RemoveNode { node: NodeId(id) };
@@ -349,7 +349,7 @@ fn a_permit_is_for_one_action_and_one_tenant() {
 }
 
 #[test]
-fn secrets_are_for_services_and_agents() {
+fn only_services_and_agents_may_read_secrets() {
     for role in Role::ALL {
         let reads = allows(role, action(Rpc::ResolverGetCredential));
         assert_eq!(reads, matches!(role, Role::Service | Role::Agent), "{role:?}");

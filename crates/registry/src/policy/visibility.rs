@@ -15,7 +15,7 @@ use super::{Caller, Denied, is_change, rules};
 pub struct Visibility<'a> {
     state: &'a State,
     scope: Scope,
-    /// Each must be allowed on a tenant.
+    /// A tenant is visible only if each of these actions is allowed on it.
     actions: [Option<&'static str>; 2],
     any: OnceLock<Option<Arc<str>>>,
 }
@@ -39,7 +39,7 @@ pub(super) fn check<'a>(
     {
         return Err(Denied::by_policy(&policy, name));
     }
-    // A forbidden password is refused when it is read, with the policy's name.
+    // A policy against reading a password does not hide the tenant. The read itself is refused, with the policy's name.
     let own = (is_read && action != Action::ReadCredential).then_some(name);
     let basic = seeing(principal.role);
     let actions = [Some(basic), own.filter(|own| *own != basic)];
@@ -52,7 +52,7 @@ pub(super) fn check<'a>(
     }))
 }
 
-/// The action without which a tenant is hidden from this role.
+/// The action that this role must be allowed on a tenant in order to see it.
 pub fn seeing(role: Role) -> &'static str {
     match role {
         Role::Service => Action::ResolveTenant.as_str(),
@@ -60,7 +60,7 @@ pub fn seeing(role: Role) -> &'static str {
     }
 }
 
-/// Reads cannot be approved.
+/// The policy that refuses a read. Needing approval counts as a refusal, because reads cannot be approved.
 pub(super) fn refusing(scope: &Scope, action: &str, resource: &Resource) -> Option<Arc<str>> {
     policy_of(scope.decide(action, resource))
 }
@@ -79,13 +79,13 @@ impl Visibility<'_> {
         actions.find_map(|action| refusing(&self.scope, action, resource))
     }
 
-    /// The same for a tenant's row.
+    /// Like `hiding`, for a tenant in the State.
     pub fn hiding_tenant(&self, state: &State, tenant: &Tenant) -> Option<Arc<str>> {
         let mut actions = self.actions.iter().flatten();
         actions.find_map(|action| policy_of(self.scope.decide_row(action, state, tenant)))
     }
 
-    /// The same for a tenant that may have been deleted.
+    /// Like `hiding`, for the id of a tenant that may have been deleted.
     pub fn hiding_id(&self, id: &TenantId) -> Option<Arc<str>> {
         let mut actions = self.actions.iter().flatten();
         actions.find_map(|action| policy_of(self.scope.decide_tenant(action, self.state, id)))
@@ -100,7 +100,7 @@ impl Visibility<'_> {
         self.any.get_or_init(find).clone()
     }
 
-    /// While this stays the same, only a change of a tenant changes whether it is hidden.
+    /// A cache key. While it is unchanged, a tenant's visibility changes only if that tenant does.
     pub fn version(&self) -> (u64, Option<u64>) {
         (self.state.policy_rev, self.scope.sign_in_minutes())
     }

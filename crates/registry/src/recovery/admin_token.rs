@@ -1,8 +1,8 @@
-//! Creates an admin's join token without an admin.
+//! Creates a join token for an admin when no admin can sign in to create one.
 //!
-//! The command draws the token and leaves its hash in the data folder, encrypted with the root key. The running node
-//! decrypts the request, commits an audit record and the token, and writes the result next to it. Nothing of this is
-//! reachable over the network.
+//! The command generates the token, and writes its hash to the data folder, encrypted with the root key. The running
+//! node decrypts that request, commits an audit record and the token, and writes the result to the same folder. None of
+//! this is reachable over the network.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -51,7 +51,7 @@ struct Request {
     id: TokenId,
     secret_hash: [u8; 32],
     name: Name,
-    /// A request that outlives its command is ignored.
+    /// The node ignores the request after this time, when the command has stopped waiting.
     expires: Stamp,
 }
 
@@ -206,7 +206,8 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         former: None,
         external: false,
     };
-    // A new leader's first entries carry the previous log time. After a long stop such a token is expired at once.
+    // A new leader's first entries carry the log's previous time. After a long outage, a token created with that time
+    // has already expired, so retry until it is valid.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
         let published = node.consensus.published();

@@ -12,7 +12,7 @@ use reeve_storage::envelope::EnvelopeKey;
 use crate::config::Config;
 use crate::keys::{KeyRing, open_or_make, saved};
 
-/// Reads the root key and opens the node's data key with it, which fails for any other root key.
+/// Reads the root key, and verifies it by decrypting the node's data key.
 fn unlock(config: &Config) -> anyhow::Result<(KeyRing, EnvelopeKey)> {
     let data_dir = &config.data_dir;
     let data_key = fs::metadata(data_dir.join("node.key")).with_context(|| {
@@ -21,7 +21,7 @@ fn unlock(config: &Config) -> anyhow::Result<(KeyRing, EnvelopeKey)> {
             data_dir.display()
         )
     })?;
-    // The node could not read the files that another user leaves here.
+    // Require the node's own user, because the node could not read files that another user creates here.
     ensure!(
         data_key.uid() == rustix::process::geteuid().as_raw(),
         "data_dir: {} belongs to user {uid}; run this as that user, for example with `sudo -u '#{uid}'`",

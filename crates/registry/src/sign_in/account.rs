@@ -17,9 +17,9 @@ pub struct Account {
     pub person: Person,
     pub user_name: String,
     pub profile: Profile,
-    /// Or why the person has none.
+    /// The person's role, or the reason why they have none.
     pub role: Result<Role, String>,
-    /// As in `ProviderSession`.
+    /// See the field of this name in `ProviderSession`.
     pub groups_in_user_info: bool,
 }
 
@@ -60,7 +60,8 @@ impl Account {
         Ok(Account { groups_in_user_info, ..Account::of(sso, &claims) })
     }
 
-    /// For a check without an ID token. Absent groups prove nothing if the provider lists them only in ID tokens.
+    /// Builds the account from user info, when a recheck has no ID token. Missing groups prove nothing if the provider
+    /// lists them only in ID tokens.
     pub(super) fn of_user_info(
         sso: &Sso,
         claims: &Value,
@@ -134,7 +135,7 @@ fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
     }
 }
 
-/// Many providers keep their ID tokens small, and list the other claims only here.
+/// Fetches the user info. Many providers keep their ID tokens small, and list the other claims only there.
 pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
     let url = issuer.endpoint("userinfo_endpoint")?;
     let claims = send(&url, issuer.client.get(url.clone()).bearer_auth(access_token)).await?;
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_their_script_and_cannot_control_a_terminal() {
+    fn names_keep_non_latin_letters_and_lose_control_characters() {
         for (claims, shown) in [
             (json!({"name": "田中\n太郎\u{202e}", "email": "T@a.example"}), "田中 太郎 <t@a.example>"),
             (json!({"given_name": "Le\u{302}", "preferred_username": "l@a.example"}), "Lê <l@a.example>"),

@@ -34,7 +34,7 @@ impl<'a> Client<'a> {
         digest::of(&(&self.sso.issuer, self.id))
     }
 
-    /// Posts a form. The client is named either there or in the header: Okta refuses a request that does both.
+    /// Posts a form. The client authenticates in the form or in the header, but not both, which Okta refuses.
     pub async fn post(&self, issuer: &Issuer, endpoint: &str, form: &[(&str, &str)]) -> Result<Value, Error> {
         let url = issuer.endpoint(endpoint)?;
         let secret = self.secret().await?;
@@ -46,7 +46,7 @@ impl<'a> Client<'a> {
             None => form.push(("client_id", self.id)),
             Some(secret) if is_in_form => form.extend([("client_id", self.id), ("client_secret", secret)]),
             Some(secret) => {
-                // RFC 6749 section 2.3.1 has both parts encoded like form values.
+                // RFC 6749 section 2.3.1 requires the id and the secret to be form-encoded.
                 let encode =
                     |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
                 request = request.basic_auth(encode(self.id), Some(encode(secret)));

@@ -40,7 +40,7 @@ pub(super) fn verify(
     }
 }
 
-/// Accepts a token for either of Reeve's clients. It need not expire, because it ends only sessions that are older.
+/// Verifies a logout token for either of Reeve's clients. It needs no expiry, as it ends only sessions older than it.
 pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logout, Error> {
     let invalid = |why: &str| Error::Refused(format!("the logout token {why}"));
     let mut clients = vec![sso.client_id.as_str(), &sso.cli_client_id];
@@ -80,7 +80,7 @@ fn decode_claims(
     let mut validation = Validation::new(header.alg);
     validation.set_required_spec_claims(required);
     match issuer {
-        // Google's tokens have either form.
+        // Google's tokens name the issuer with or without the scheme.
         "https://accounts.google.com" => validation.set_issuer(&[issuer, "accounts.google.com"]),
         _ => validation.set_issuer(&[issuer]),
     }
@@ -101,13 +101,13 @@ fn decode_claims(
     Ok(decoded.claims)
 }
 
-/// The key with this id in a JWKS document, or the first one. RFC 7517 has unknown kinds of keys skipped.
+/// The key with this id in a JWKS document, or the first key if no id is given. Skips unknown key types (RFC 7517).
 pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey> {
     let listed = keys["keys"].as_array().into_iter().flatten();
     listed
         .filter_map(|key| Jwk::deserialize(key).ok())
         .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))
-        // The library reads such a key, and cannot verify with it.
+        // The JWT library parses P-521 keys, but cannot verify with them.
         .filter(|key| !matches!(&key.algorithm, AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521))
         .filter(|key| id.is_none() || key.common.key_id.as_deref() == id)
         .find_map(|key| DecodingKey::from_jwk(&key).ok())
@@ -120,7 +120,7 @@ pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     claims.get(name).filter(|value| !value.is_null()).or_else(nested)
 }
 
-/// The groups in a claim, sorted. None is skipped, because a policy may forbid something to that group.
+/// The groups in a claim, sorted. An invalid group is an error: skipping it could evade a policy on that group.
 pub(super) fn groups(claim: &Value) -> Result<Vec<String>, Error> {
     let listed = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
     let name = |group: &Value| {

@@ -10,7 +10,7 @@ use url::Url;
 
 use super::{Error, unavailable};
 
-/// For each request to the issuer.
+/// The timeout of each request to the issuer.
 const TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const DESCRIPTION_BYTES_MAX: usize = 500;
@@ -72,7 +72,7 @@ impl Issuer {
 pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Error> {
     let failed = |error: reqwest::Error| unavailable(RequestError::new(url, &error));
     let mut response = request
-        // Kubernetes serves its keys only as the second type.
+        // Kubernetes serves its keys only as `application/jwk-set+json`.
         .header(ACCEPT, "application/json, application/jwk-set+json")
         .send()
         .await
@@ -106,7 +106,7 @@ pub fn describe(code: &str, description: &str) -> String {
     line.trim_matches([':', ' ', '.']).to_owned()
 }
 
-/// The start of a provider's text, without what would control a terminal.
+/// Truncates a provider's text, and removes control characters from it.
 pub(super) fn printable(text: &str, bytes_max: usize) -> String {
     let words = text.split(|c: char| c.is_whitespace() || reeve_convert::is_odd(c));
     let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");

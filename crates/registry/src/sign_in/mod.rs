@@ -24,7 +24,7 @@ pub struct SignIns {
     /// Where browsers reach this node, without a trailing slash. None if it has no web listener.
     pub web_url: Option<String>,
     pub workloads: workload::Verifier,
-    /// The log records a session's use only now and then, and not at all without a quorum.
+    /// When this node last saw each session in use. The log records that only occasionally, and never without a quorum.
     last_used: Mutex<HashMap<SessionId, Stamp>>,
 }
 
@@ -68,7 +68,7 @@ impl SignIns {
         session.is_idle(seen.unwrap_or_default(), now)
     }
 
-    /// Notes that a session is in use, and returns when this node last saw that.
+    /// Records a use of a session, and returns the time of the previous use on this node.
     pub fn note_use(&self, state: &State, id: SessionId, now: Stamp) -> Option<Stamp> {
         let mut last_used = self.last_used.lock();
         if !last_used.contains_key(&id) {

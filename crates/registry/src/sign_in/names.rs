@@ -1,4 +1,4 @@
-//! Finds the principals that someone means by a name or an e-mail address.
+//! Finds principals by name or e-mail address.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use reeve_domain::State;
 use reeve_domain::access::identity::profile;
 use unicode_normalization::UnicodeNormalization;
 
-/// The principals with this id, user name, full name or address, or else those whose name has all of its words.
+/// The principals whose id, user name, full name or address is `text`, or else those whose name has all its words.
 pub fn find(state: &State, text: &str) -> BTreeSet<String> {
     let wanted = fold(text);
     if wanted.is_empty() {
@@ -37,12 +37,12 @@ pub fn find(state: &State, text: &str) -> BTreeSet<String> {
     similar.map(|(id, _)| id.clone()).collect()
 }
 
-/// Keyboards and providers compose the same letter in different ways.
+/// Normalizes case and Unicode form, because keyboards and providers encode the same letter in different ways.
 fn fold(text: &str) -> String {
     text.trim().nfkd().flat_map(char::to_lowercase).collect()
 }
 
-/// Ignores accents and the order of words. In other scripts than Latin a part is enough, since some have no spaces.
+/// Ignores accents and word order. A non-Latin word may match part of the name, since some scripts have no spaces.
 fn has_words(name: &str, wanted: &str) -> bool {
     let plain = |text: &str| {
         let text = fold(text).replace(|c| matches!(c, '\u{300}'..='\u{36f}'), "");

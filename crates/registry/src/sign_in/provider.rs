@@ -26,7 +26,7 @@ use crate::config::Sso;
 /// The longest code or URL that is passed on from the provider.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
-/// Starts a device flow's secret if the PKCE verifier and a dot come before the device code.
+/// The prefix of a device flow's secret that has the form `pkce.VERIFIER.DEVICE_CODE`.
 const WITH_VERIFIER: &str = "pkce.";
 
 /// A provider whose discovery document was just read.
@@ -38,7 +38,7 @@ pub struct Provider<'a> {
 /// A person whom the provider has confirmed.
 pub struct Confirmed {
     pub account: Account,
-    /// These three are as in `ProviderSession`.
+    /// `client`, `sid` and `issued_s` are described in `ProviderSession`.
     pub client: Hash,
     pub sid: Option<Hash>,
     pub issued_s: u64,
@@ -47,9 +47,9 @@ pub struct Confirmed {
 
 /// The answer to a refresh token that the provider accepted.
 pub struct Refreshed {
-    /// Set if the provider replaced it. It must be stored even if the account could not be read.
+    /// The new refresh token, if the provider issued one. It must be stored even if the account could not be read.
     pub refresh_token: Option<Zeroizing<String>>,
-    /// An error if the provider does not describe the person again.
+    /// An error if the provider did not return the person's claims.
     pub account: Result<Account, Error>,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Provider<'a> {
             return Err(Error::Rejected(format!("it refused the device flow ({error})")));
         }
         let prefix = verifier.map(|verifier| format!("{WITH_VERIFIER}{verifier}."));
-        // The last is Google's name for it.
+        // `verification_url` is Google's name for this field.
         let url = ["verification_uri_complete", "verification_uri", "verification_url"]
             .into_iter()
             .find_map(|key| text(&answer, key));
@@ -169,7 +169,7 @@ impl<'a> Provider<'a> {
         self.confirm(&client, &answer, Some(nonce.as_str())).await
     }
 
-    /// Asks about a session's person again. `Error::Refused` means that the session must end.
+    /// Rechecks a session's person with the provider. `Error::Refused` means that the session must end.
     pub async fn refresh(
         &self,
         kind: Kind,

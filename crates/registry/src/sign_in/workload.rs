@@ -15,10 +15,10 @@ use url::Url;
 use super::issuer::Issuer;
 use super::{Error, id_token, unavailable};
 
-/// How long the result of a fetch is used, also a failure. Replicas that start together then cause one request.
+/// How long the result of a key fetch is cached, even a failure, so that replicas starting together cause one request.
 const KEYS_KEPT: Duration = Duration::from_secs(5);
 
-/// Its result, and when that arrived.
+/// A shared fetch, which yields its result and the time when it finished.
 type Fetch = Shared<BoxFuture<'static, (Result<Value, Error>, Instant)>>;
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Verifier {
         let start = || {
             let rule = rule.clone();
             let fetch = async move { (keys(&rule).await, Instant::now()) }.boxed().shared();
-            // A slow issuer's answer still serves a caller that has timed out and retries.
+            // Finish the fetch in the background, so that a caller that times out gets the result when it retries.
             tokio::spawn(fetch.clone());
             fetch
         };

@@ -15,23 +15,23 @@ use super::seconds;
 use crate::NodeContext;
 use crate::archive::{Archive, ArchiveError, Change};
 
-/// A node that starts has other things to do first.
+/// The delay before the first check, so that it does not slow the node's startup.
 const FIRST: Duration = Duration::from_secs(60);
 const EVERY: Duration = Duration::from_secs(12 * 3600);
-/// Something was missing, and is being fetched.
+/// The pause after a check that could not read the archive, for example during a backfill.
 const AGAIN: Duration = Duration::from_secs(300);
-/// Revisions read at once, in about a millisecond, and the rest that disk and processor have between: two minutes a million.
+/// The revisions read at once, in about a millisecond. With `REST` between chunks, a million take two minutes.
 const CHUNK: usize = 64;
 const REST: Duration = Duration::from_millis(5);
 
 type Heads = OrdMap<Arc<str>, Head>;
 
-/// Why a chain was not read to its end.
+/// Why a check failed.
 #[derive(Debug, thiserror::Error)]
 enum ChainError {
     #[error(transparent)]
     Broken(#[from] ChainBreak),
-    /// It says nothing about the chain.
+    /// The archive could not be read. This does not mean that a chain is broken.
     #[error("the archive cannot be read now")]
     Unread(#[from] ArchiveError),
 }
@@ -65,10 +65,10 @@ pub(super) async fn run(node: NodeContext) {
     }
 }
 
-/// Reads all chains up to the heads that a State has. In the order of revisions: the records of one shard lie each in
-/// another block, and shard by shard every block would be opened once for each of its records.
+/// Verifies all chains up to `heads`. It reads in revision order, because a shard's records are spread over many
+/// blocks, and reading shard by shard would decrypt each block once per record.
 ///
-/// `furthest` never falls: it stands still while check after check ends at the same place.
+/// `furthest` is the highest revision that any check has reached. It never decreases.
 async fn check(
     archive: &Archive,
     until: Revision,
@@ -92,7 +92,7 @@ async fn check(
     Ok(ended.map_err(|_| ArchiveError::Stopped)??)
 }
 
-/// Every shard's chain, as far as the revisions were read.
+/// Each shard's chain, up to the last revision read.
 #[derive(Default)]
 struct ChainVerifier {
     read: Revision,
@@ -106,12 +106,12 @@ impl ChainVerifier {
             let shard = self.shards.entry(record.shard.clone());
             shard.or_insert_with_key(|shard| Verifier::new(shard)).check(record)?;
         }
-        // Where nothing more is, the heads will tell what is lacking.
+        // If the archive has no more changes, skip to the end. `finish` then reports any missing records.
         self.read = changes.last().map_or(until, |change| change.revision);
         Ok(())
     }
 
-    /// Each chain ends at its head, and none is without one.
+    /// Checks that each chain ends at its head, and that every chain has a head.
     fn finish(mut self, heads: &Heads) -> Result<(), ChainBreak> {
         for (shard, head) in heads {
             let read = self.shards.remove(&**shard);
@@ -142,7 +142,7 @@ mod tests {
         }
     }
 
-    /// The records of three shards that take turns, one for each revision, and their heads.
+    /// One record for each revision, rotating through three shards, and the shards' heads.
     fn chains(length: u64) -> (Vec<Record>, Heads) {
         let mut heads = Heads::new();
         let record = |revision: u64| {
@@ -172,7 +172,7 @@ mod tests {
         ((1..=length).map(record).collect(), heads)
     }
 
-    /// What the check says of an archive that holds these, beside the heads at revision 300.
+    /// Checks an archive that holds these records against `heads`, at revision 300.
     async fn verdict(records: Vec<Record>, heads: &Heads) -> Result<(), ChainError> {
         verdict_telling(records, heads, &Gauge::default()).await
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn how_far_was_read_is_told_and_a_check_that_ends_early_takes_nothing_back() {
+    async fn the_progress_gauge_never_decreases_when_a_check_ends_early() {
         let ((records, heads), furthest) = (chains(300), Gauge::default());
         let mut changed = records.clone();
         changed[2 * CHUNK + 1].canonical[40] ^= 1;
@@ -209,10 +209,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_whole_chain_is_whole_and_one_changed_byte_breaks_it() {
+    async fn an_intact_chain_verifies_and_one_changed_byte_breaks_it() {
         let (records, heads) = chains(300);
         verdict(records.clone(), &heads).await.unwrap();
-        verdict(chains(310).0, &heads).await.expect("what came later is left alone");
+        verdict(chains(310).0, &heads).await.expect("records after the heads are ignored");
 
         let mut changed = records.clone();
         changed[299].canonical[40] ^= 1;

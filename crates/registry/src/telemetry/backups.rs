@@ -74,7 +74,7 @@ impl BackupMetrics {
         }
     }
 
-    /// Reads every tenant.
+    /// Updates the gauges. This reads every tenant, so it is slow.
     pub(super) fn update(&self, state: &State, now: Stamp) {
         let groups = totals(state, now);
         let by_group = |value: fn(&Totals) -> Option<i64>| {

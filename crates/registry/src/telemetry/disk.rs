@@ -15,7 +15,7 @@ const EVERY: Duration = Duration::from_secs(15);
 /// Each part, and its folder.
 const PARTS: [(&str, &str); 3] = [("log", "wal"), ("snapshots", "snapshots"), ("archive", "archive")];
 
-/// Looks now and then.
+/// Measures the data directory periodically.
 pub(super) async fn run(metrics: Arc<Metrics>, data_dir: PathBuf) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -46,11 +46,11 @@ pub(super) fn measure(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The files of a folder. They come and go meanwhile: one that is gone counts for nothing.
+/// The size of a folder's files. A file that is deleted during the scan is skipped.
 #[derive(Default)]
 struct DirUsage {
     bytes: u64,
-    /// When the newest whole file was written; a draft is none.
+    /// When the newest file was written, ignoring unfinished ones.
     newest: Option<SystemTime>,
 }
 

@@ -1,12 +1,12 @@
-//! Quantiles of the most recent flush durations; a histogram covers all time since the start.
+//! Computes quantiles of the most recent flush durations. The histogram cannot, as it covers the whole uptime.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// So many are remembered.
+/// The number of durations kept.
 const KEPT: usize = 1024;
 
-/// Written on the log's own thread, so nothing in it waits. 0 is an empty place.
+/// A ring buffer of durations. It is lock-free, because the log's thread writes it. 0 marks an empty slot.
 pub struct RecentFlushes {
     next: AtomicUsize,
     micros: Box<[AtomicU32]>,
@@ -25,7 +25,7 @@ impl RecentFlushes {
         self.micros[at].store(micros, Ordering::Relaxed);
     }
 
-    /// What all but one in a hundred stayed below; none before the first.
+    /// The 99th percentile, or `None` before the first flush.
     pub fn p99(&self) -> Option<Duration> {
         let all = self.micros.iter().map(|micros| micros.load(Ordering::Relaxed));
         let mut taken: Vec<u32> = all.filter(|micros| *micros > 0).collect();

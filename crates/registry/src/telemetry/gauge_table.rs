@@ -9,10 +9,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-/// A row's labels, name and value.
+/// A row's labels, as pairs of name and value.
 pub type Labels<const N: usize> = [(&'static str, String); N];
 
-/// All rows of one gauge. What is not shown any more is gone from the page, too.
+/// All series of one gauge. A series that is left out of `show` is no longer exported.
 #[derive(Clone, Debug, Default)]
 pub struct GaugeTable<const N: usize> {
     family: Family<Labels<N>, Gauge>,
@@ -20,7 +20,7 @@ pub struct GaugeTable<const N: usize> {
 }
 
 impl<const N: usize> GaugeTable<N> {
-    /// Shows these rows and no others.
+    /// Replaces all rows with these.
     pub fn show(&self, rows: BTreeMap<Labels<N>, i64>) {
         let mut shown = self.shown.lock();
         for gone in shown.iter().filter(|labels| !rows.contains_key(*labels)) {
@@ -32,14 +32,14 @@ impl<const N: usize> GaugeTable<N> {
         *shown = rows.into_keys().collect();
     }
 
-    /// What is shown now.
+    /// The current rows.
     pub fn rows(&self) -> BTreeMap<Labels<N>, i64> {
         let shown = self.shown.lock();
         let row = |labels: &Labels<N>| (labels.clone(), self.family.get_or_create(labels).get());
         shown.iter().map(row).collect()
     }
 
-    /// One row's.
+    /// The value of one row.
     pub fn value(&self, labels: &Labels<N>) -> Option<i64> {
         let shown = self.shown.lock();
         shown.contains(labels).then(|| self.family.get_or_create(labels).get())
@@ -67,7 +67,7 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     #[test]
-    fn a_row_that_is_not_shown_any_more_is_gone() {
+    fn a_removed_row_is_no_longer_exported() {
         let (table, mut registry) = (GaugeTable::<1>::default(), Registry::default());
         registry.register("agents", "of whom", table.clone());
         let row = |name: &str, value| ([("agent", name.to_owned())], value);

@@ -53,7 +53,7 @@ const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "st
 
 type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 
-/// Looks once a second.
+/// Updates the gauges once a second.
 pub(super) async fn run(node: NodeContext, credentials: Credentials) {
     let (mut seen, mut census) = (LastSample::default(), TenantCounts::default());
     let mut ticks = interval(EVERY);
@@ -83,12 +83,12 @@ pub(super) async fn run(node: NodeContext, credentials: Credentials) {
             }
             count_tenants(&metrics, &published.state, census)
         });
-        // Without a thread they stay as they were, until the next look.
+        // If the thread cannot start, the gauges keep their values until the next tick.
         census = counted.await.unwrap_or_default();
     }
 }
 
-/// What the last look saw.
+/// The values remembered from the previous tick.
 #[derive(Default)]
 struct LastSample {
     /// The last term that had a leader.
@@ -100,7 +100,7 @@ struct LastSample {
 impl LastSample {
     fn group(&mut self, ctx: &NodeContext, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&ctx.metrics, ctx.node_id.0);
-        // A node keeps the name of a leader that is gone until it hears of another: only a quorum's word counts.
+        // A node remembers a lost leader until it learns of a new one, so also require recent contact with a quorum.
         let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
         metrics.raft_has_leader.set(i64::from(status.leader.is_some() && has_recent_contact));
@@ -131,7 +131,7 @@ impl LastSample {
         metrics.raft_clock_offset_seconds.show(offsets(ctx.consensus.clock_offsets()));
     }
 
-    /// Measures the operations that have ended since the last look; the leader alone, so that each is counted once.
+    /// Records the durations of operations that ended since the last tick. Only the leader does, so each counts once.
     fn endings(&mut self, metrics: &Metrics, state: &State) {
         let before = self.revision.replace(state.revision);
         let Some(before) = before.filter(|_| self.leads_since.is_some()) else {
@@ -156,21 +156,21 @@ fn damage(node: &NodeContext) -> Rows<1> {
     parts.into_iter().collect()
 }
 
-/// How far each other node is behind; nothing on a node that does not lead.
+/// How many log entries each other node lacks. Empty unless this node is the leader.
 fn lags(status: &RaftStatus, me: u64) -> Rows<1> {
     if status.leader != Some(me) {
         return Rows::new();
     }
     let peers = status.nodes.iter().filter(|node| node.id != me && node.role != NodeRole::Joining);
     let lag = peers.map(|node| {
-        // Who has not answered this leader yet may lack everything.
+        // Assume that a node that has not responded to this leader yet lacks the whole log.
         let lacks = status.last_index.saturating_sub(node.matched_index.unwrap_or(0));
         ([("peer", node.id.to_string())], lacks as i64)
     });
     lag.collect()
 }
 
-/// For how long each other voter has not answered this leader. Whoever never did is silent since this one leads.
+/// The seconds since each other voter last responded. If one never has, the seconds since this node became leader.
 fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
     let voters = status.nodes.iter().filter(|node| node.id != me && node.role == NodeRole::Follower);
     let silence = voters.map(|node| {
@@ -186,7 +186,7 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
     clocks.into_iter().map(row).collect()
 }
 
-/// Now and then it reads every tenant, for which no call shall wait.
+/// Updates the tenant counts. It sometimes reads every tenant, so it must not run on a thread that serves calls.
 fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> TenantCounts {
     census.take(state);
     let mut rows = by_region(state, &TENANT_STATES);
@@ -225,7 +225,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.agent_last_audit.show(audited.unwrap_or_default());
 }
 
-/// Open alerts; each combination is a row, so that a zero is seen.
+/// Counts open alerts. Every combination of labels gets a row, so that a count of zero is exported too.
 fn alerts(state: &State) -> Rows<2> {
     let row = |severity: Severity, acknowledged: bool| {
         let acknowledged = if acknowledged { "yes" } else { "no" };
@@ -260,7 +260,7 @@ fn agents(state: &State) -> Rows<2> {
     rows
 }
 
-/// Open findings of each rule, in each region; each rule at zero: a count that falls to nothing is still a count.
+/// Counts open findings by rule and region. Every combination gets a row, so that a count of zero is exported too.
 fn findings(state: &State) -> Rows<3> {
     let labels = |rule: Rule, region: &Name| {
         let severity = rule.severity().as_str();
@@ -276,7 +276,7 @@ fn findings(state: &State) -> Rows<3> {
     rows
 }
 
-/// Each region with each state at zero: a count that falls to nothing is still a count.
+/// A row of zero for each region and state, so that a count that drops to zero is still exported.
 fn by_region(state: &State, labels: &[&'static str]) -> Rows<2> {
     let regions = state.regions.keys();
     let rows =
@@ -288,7 +288,7 @@ fn in_region(label: &str, region: String) -> Labels<2> {
     [("state", label.to_owned()), ("region", region)]
 }
 
-/// How many of each kind and state, and the age in seconds of the oldest of each kind that has not ended.
+/// Counts operations by kind and state. Also returns the age in seconds of each kind's oldest open operation.
 fn operations(state: &State, now: Stamp) -> (Rows<2>, Rows<1>) {
     let labels = |kind: &str, label: &str| [("kind", kind.to_owned()), ("state", label.to_owned())];
     let mut rows = Rows::new();
@@ -343,7 +343,7 @@ fn status_of(operation: &Operation) -> &'static str {
     }
 }
 
-/// When each agent was last heard. A new leader has heard nobody: it counts silence from its own beginning.
+/// The time of each agent's last heartbeat. For an agent without one, the time when this node became leader.
 fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let members = state.groups.values().flat_map(|group| &group.members);
     last_times(members.map(|member| &member.name), since, |agent| {
@@ -351,7 +351,7 @@ fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> 
     })
 }
 
-/// When each primary's isolation check last came to the end of a round, likewise. Standbys run none.
+/// Like `heartbeats`, for when each primary last completed a round of isolation checks. Standbys run none.
 fn audits(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let primaries = state.groups.values().map(|group| &group.primary);
     last_times(primaries, since, |agent| liveness.agents.get(agent)?.audited)
@@ -379,7 +379,7 @@ fn certificates(node: &NodeContext, state: &State, credentials: &Credentials) {
     node.metrics.certificate_not_after.show(known.collect());
 }
 
-/// When the first certificate of a chain ends; nothing before the cluster is founded.
+/// When the first certificate of a chain expires. `None` before the cluster is bootstrapped.
 fn end_of(pem: &str) -> Option<SystemTime> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Certificate::read(&der).ok().map(|read| read.not_after)
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_alone_says_how_far_the_others_are_behind() {
+    fn only_the_leader_exports_peer_lag() {
         let group = [
             (1, NodeRole::Leader, None),
             (2, NodeRole::Follower, Some(97)),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_never_answered_a_leader_is_silent_since_that_leads() {
+    fn a_voter_that_never_responded_is_silent_since_the_election() {
         let group = [
             (1, NodeRole::Leader, None),
             (2, NodeRole::Follower, None),
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_a_new_leader_has_not_heard_counts_from_the_leaders_beginning() {
+    fn an_agent_without_a_heartbeat_is_silent_since_the_election() {
         let mut state = State::default();
         let name = |text: &str| reeve_domain::values::Name::parse(text).unwrap();
         state.regions.insert(

@@ -8,7 +8,7 @@ use crate::config::{LogFormat, Logs};
 pub fn init(logs: &Logs) -> Result<(), tracing_subscriber::filter::ParseError> {
     let filter = EnvFilter::builder().parse(&logs.filter)?;
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // It fails only when somebody (a test) has started logging before, and then that one stays.
+    // This fails only if logging was already started, as in a test. The existing subscriber then stays.
     let _ = match logs.format {
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
         LogFormat::Text => lines.with_ansi(false).try_init(),
@@ -22,9 +22,9 @@ mod tests {
 
     use super::*;
 
-    /// The log's library tells of each flush once its log is longer than one file.
+    /// The Raft log's library would otherwise log every flush once the log spans more than one file.
     #[test]
-    fn what_libraries_do_for_each_change_is_not_told() {
+    fn the_default_filter_hides_per_change_logs_of_libraries() {
         let filter = EnvFilter::builder().parse(Logs::default().filter).unwrap();
         let lines = tracing_subscriber::fmt().with_env_filter(filter).finish();
         tracing::subscriber::with_default(lines, || {

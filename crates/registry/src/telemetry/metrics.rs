@@ -1,4 +1,4 @@
-//! Everything that is counted, under the prefix `reeve_`. docs/reference/metrics.md lists it, and a test holds it to that.
+//! Defines a node's metrics, which have the prefix `reeve_`. A test checks that docs/reference/metrics.md lists them.
 
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -21,15 +21,15 @@ use crate::telemetry::streams::StreamMetrics;
 use crate::telemetry::webhooks::WebhookMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
-/// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
+/// Buckets from 0.1 ms to 10 s. Each alert threshold is a bucket boundary, so that quantiles compare exactly with it.
 const CALL_SECONDS: [f64; 13] =
     [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
 const DISK_SECONDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
-/// To a day: an operation may wait for a person.
+/// Buckets up to a day, because an operation may wait for a person.
 const OPERATION_SECONDS: [f64; 10] = [1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3_600.0, 86_400.0];
 const SNAPSHOT_SECONDS: [f64; 8] = [0.01, 0.05, 0.25, 1.0, 5.0, 15.0, 60.0, 300.0];
 
-/// The words of docs/reference/errors.md for who may not call.
+/// The reasons in docs/reference/errors.md that mean an authentication or authorization failure.
 const AUTH_REASONS: [&str; 6] = [
     "UNAUTHENTICATED",
     "PERMISSION_DENIED",
@@ -48,10 +48,10 @@ pub struct RpcCall {
     pub rpc_response_status_code: &'static str,
 }
 
-/// Why no backup can be kept, and what to do about it.
+/// Why scheduled backups fail, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupFailure {
-    /// A stable word.
+    /// A stable identifier, used as a metric label.
     pub reason: &'static str,
     pub what: String,
     pub fix: &'static str,
@@ -60,7 +60,7 @@ pub struct BackupFailure {
 /// One label and its value.
 pub(super) type SingleLabel = [(&'static str, &'static str); 1];
 
-/// A node's metrics. Recording is lock-free where calls pass; gauges are set by the watchers of the node.
+/// A node's metrics. Request handlers record counters and histograms, and background tasks set the gauges.
 pub struct Metrics {
     registry: Registry,
     pub raft_has_leader: Gauge,
@@ -79,7 +79,7 @@ pub struct Metrics {
     raft_proposals: Family<SingleLabel, Counter>,
     raft_proposal_seconds: Histogram,
     raft_log_fsync_seconds: Histogram,
-    /// Not shown to Prometheus, which has the histogram.
+    /// Recent flush durations. Not exported, because Prometheus has the histogram.
     pub flushes: RecentFlushes,
     raft_snapshot_seconds: Family<SingleLabel, Histogram>,
     pub raft_last_snapshot: Gauge,
@@ -126,7 +126,7 @@ pub struct Metrics {
     pub backup_store_listed: AtomicBool,
     pub backup_failures: Counter,
     backup_failing: GaugeTable<1>,
-    /// Not shown to Prometheus, which has the reason alone.
+    /// The current backup failure. Only its reason is exported.
     backup_trouble: Mutex<Option<BackupFailure>>,
     calls: Family<RpcCall, Histogram>,
     auth_failures: Family<SingleLabel, Counter>,
@@ -134,7 +134,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// All of them at zero; what has labels begins with its first value.
+    /// Registers all metrics at zero. A labelled series may appear only with its first value.
     pub fn new(node_id: u64, cluster: &str) -> Metrics {
         let mut registry = Registry::with_prefix("reeve");
         let to = &mut registry;
@@ -381,14 +381,14 @@ impl Metrics {
         }
     }
 
-    /// Says why no backup can be kept here, or that it can.
+    /// Sets or clears the current backup failure.
     pub fn backup(&self, trouble: Option<BackupFailure>) {
         let rows = trouble.iter().map(|trouble| ([("reason", trouble.reason.to_owned())], 1));
         self.backup_failing.show(rows.collect());
         *self.backup_trouble.lock() = trouble;
     }
 
-    /// Why no backup can be kept here; none when it can.
+    /// The current backup failure, if any.
     pub fn backup_trouble(&self) -> Option<BackupFailure> {
         self.backup_trouble.lock().clone()
     }
@@ -399,7 +399,7 @@ impl Metrics {
         self.calls.get_or_create(&call).observe(took.as_secs_f64());
     }
 
-    /// Counts one proposal, and how long it took when it was decided: what timed out says only how patient it was.
+    /// Counts a proposal. Records its duration only if it was decided, since a timeout only reflects the limit.
     pub fn proposed(&self, answer: &Result<Committed, Unavailable>, took: Duration) {
         let result = match answer {
             Ok(committed) if committed.outcome.is_ok() => "applied",
@@ -413,7 +413,7 @@ impl Metrics {
         }
     }
 
-    /// Measures what consensus waited for.
+    /// Records the duration of a consensus event, such as a log flush.
     pub fn worked(&self, work: TimedEvent, took: Duration) {
         if work == TimedEvent::LogFlush {
             self.flushes.took(took);
@@ -433,33 +433,33 @@ impl Metrics {
         histogram.observe(took.as_secs_f64());
     }
 
-    /// Measures an operation that has ended.
+    /// Records the duration of a finished operation.
     pub fn operation_ended(&self, kind: &'static str, result: &'static str, took: Duration) {
         let labels = [("kind", kind), ("result", result)];
         self.operation_seconds.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// Counts a watcher that was told to begin again.
+    /// Counts a watcher that had to resynchronize.
     pub fn resynced(&self, reason: &'static str) {
         self.watch_resyncs.get_or_create(&[("reason", reason)]).inc();
     }
 
-    /// A message to the webhook came to this result.
+    /// Counts a delivery attempt to the alert webhook, by result.
     pub fn alert_delivery(&self, result: &'static str) {
         self.alert_deliveries.get_or_create(&[("result", result)]).inc();
     }
 
-    /// Counts a call that was turned away for who makes it.
+    /// Counts a call that failed authentication or authorization.
     pub fn not_allowed(&self, reason: &'static str) {
         self.auth_failures.get_or_create(&[("reason", reason)]).inc();
     }
 
-    /// Counts a call that was turned away for coming too fast, or for too many at once.
+    /// Counts a call that a rate or concurrency limit rejected.
     pub fn too_much(&self, class: &'static str) {
         self.ratelimit_rejections.get_or_create(&[("class", class)]).inc();
     }
 
-    /// The page that Prometheus reads.
+    /// Encodes all metrics for Prometheus.
     pub fn page(&self) -> Result<String, std::fmt::Error> {
         let mut page = String::new();
         text::encode(&mut page, &self.registry)?;
@@ -467,8 +467,8 @@ impl Metrics {
     }
 }
 
-/// A counter by one label. All values are there from the start: what first appears with a count would be no increase to
-/// anybody.
+/// Registers a counter with one label, and creates every series at zero. Otherwise Prometheus would miss the first
+/// increase of each series.
 pub(super) fn each(
     to: &mut Registry,
     name: &str,

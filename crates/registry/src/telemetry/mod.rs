@@ -3,7 +3,7 @@
 //! ```text
 //! calls, proposals, flushes ─► counters, histograms ─┐
 //! gauges (State, status: each second) ───────────────┼─► /metrics ─► deploy/prometheus/*.rules.yml ─► docs/runbooks
-//! disk, checksum, chains (now and then) ─────────────┘
+//! disk, checksum, chains (periodically) ─────────────┘
 //! ```
 
 mod audit_chains;
@@ -35,7 +35,7 @@ pub use metrics::{BackupFailure, Metrics, RpcCall};
 
 use crate::NodeContext;
 
-/// Starts everything that keeps the gauges true; it ends with the token.
+/// Starts the tasks that update the gauges. They stop when `stop` is cancelled.
 pub fn spawn(
     node: &NodeContext,
     credentials: Credentials,
@@ -50,7 +50,7 @@ pub fn spawn(
     tasks.spawn(stop().run_until_cancelled_owned(audit_chains::run(node.clone())));
 }
 
-/// Whole seconds since 1970, as Prometheus tells time.
+/// Converts a time to whole seconds since 1970, the unit of Prometheus timestamps.
 fn seconds(at: SystemTime) -> i64 {
     let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)

@@ -10,16 +10,16 @@ use crate::NodeContext;
 use reeve_consensus::PublishedState;
 use reeve_consensus::threads;
 
-/// The hash reads every tenant: a busy state is not hashed for each change.
+/// The minimum interval between hashes. Hashing reads every tenant, so it is not done for each change.
 const EVERY: Duration = Duration::from_secs(15);
-/// How often a node that starts looks whether it has heard a quorum.
+/// How often a starting node checks whether it has reached a quorum.
 const QUORUM_EVERY: Duration = Duration::from_millis(250);
-/// Of the time of one core a large state takes no more than this part.
+/// Hashing uses at most 1/`PART` of one core's time.
 const PART: u32 = 100;
 
 /// Hashes the state when it has changed since the last time.
 pub(super) async fn run(node: NodeContext) {
-    // Not at once: who waits for a node that starts comes first.
+    // Wait for a quorum first, so that hashing does not slow the node's startup.
     while node.consensus.staleness().is_none() {
         sleep(QUORUM_EVERY).await;
     }
@@ -44,7 +44,7 @@ pub(super) async fn run(node: NodeContext) {
     }
 }
 
-/// 48 bits of the hash: Prometheus keeps a number in 53.
+/// The first 48 bits of the State's hash. A Prometheus sample holds only 53 bits exactly.
 fn of(published: &Arc<PublishedState>) -> i64 {
     let hash = published.state.hash_in_pieces(threads::give_way);
     hash[..6].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte))

@@ -1,4 +1,4 @@
-//! The page, its list in docs/reference/metrics.md, the alerts upon it and their runbooks say the same.
+//! Checks that the exported metrics, docs/reference/metrics.md, the alert rules and the runbooks agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,20 +13,20 @@ use super::{BackupFailure, Metrics, disk};
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 #[test]
-fn every_metric_is_listed_as_it_is() {
+fn the_metrics_reference_lists_every_metric() {
     let page = page();
     let rows: BTreeSet<String> = families(&page).iter().map(|(name, f)| f.row(name)).collect();
     docs::check("reference/metrics.md", |text| docs::with_rows(text, "A registry node", rows)).unwrap();
 }
 
 #[test]
-fn every_alert_asks_for_metrics_that_exist() {
+fn alert_rules_use_only_metrics_that_exist() {
     let all = [(OF_NODES, exported(), 20), (OF_AGENTS, agents(), 6), (OF_CLIENTS, clients(), 0)];
     for (path, exported, fewer) in all {
         let referenced = names_with_prefix(&read(path), "reeve_");
         let unknown: Vec<_> = referenced.iter().filter(|name| !exported.contains(*name)).collect();
-        assert!(unknown.is_empty(), "{path} asks for {unknown:?}, which nobody shows");
-        assert!(referenced.len() > fewer, "only {referenced:?} are seen");
+        assert!(unknown.is_empty(), "{path} uses {unknown:?}, which no program exports");
+        assert!(referenced.len() > fewer, "only {referenced:?} were found");
     }
 }
 
@@ -34,7 +34,7 @@ fn every_alert_asks_for_metrics_that_exist() {
 fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     let rules = rules();
     let ruled = after(&rules, "- alert: ");
-    // Prometheus' and the registry's own; some things both look at.
+    // Combine Prometheus' alerts with the registry's own. Some alerts exist in both.
     let own = Kind::ALL.iter().map(|kind| kind.name().to_owned());
     let alerts: BTreeSet<String> = ruled.iter().cloned().chain(own).collect();
     let index = read("docs/runbooks/README.md");
@@ -96,7 +96,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
 }
 
 #[test]
-fn every_alert_is_seen_firing_and_silent() {
+fn every_alert_rule_has_a_firing_and_a_silent_test() {
     let alerts = after(&rules(), "- alert: ");
     let (mut fires, mut silent) = (BTreeSet::new(), BTreeSet::new());
     for name in names("deploy/prometheus/tests", ".yml") {
@@ -121,7 +121,7 @@ fn rules() -> String {
     [OF_NODES, OF_AGENTS, OF_CLIENTS].map(read).concat()
 }
 
-/// What agents show: the list says so, and a test of theirs holds it to that.
+/// The agent's metrics, from the reference page. A test in the agent keeps that list current.
 fn agents() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
     let (_, listed) = listed.split_once("\n## An agent\n").expect("both programs are on the page");
@@ -129,7 +129,7 @@ fn agents() -> BTreeSet<String> {
     names_with_prefix(listed, "reeve_")
 }
 
-/// What services show of their client, likewise.
+/// The client's metrics, from the reference page.
 fn clients() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
     let (_, listed) = listed.split_once("\n## A service\n").expect("services are on the page");
@@ -217,13 +217,13 @@ fn page() -> String {
 }
 
 #[test]
-fn the_page_names_what_was_counted() {
+fn recorded_values_are_exported() {
     let page = page();
     for line in [
         "reeve_build_info{version=\"",
         "reeve_raft_has_leader 0",
         "reeve_raft_proposals_total{result=\"no_leader\"} 1",
-        // What timed out is counted, and not measured.
+        // A timed-out proposal is counted, but its duration is not recorded.
         "reeve_raft_proposal_duration_seconds_count 1",
         "reeve_raft_log_fsync_duration_seconds_count 1",
         "reeve_raft_snapshot_duration_seconds_count{op=\"install\"} 1",
@@ -240,7 +240,7 @@ fn the_page_names_what_was_counted() {
     assert!(!page.contains("reeve_data_disk_total_bytes 0\n"), "{page}");
 }
 
-/// One metric as the page shows it.
+/// One metric, parsed from the exported text.
 #[derive(Default)]
 struct Family {
     kind: String,
@@ -302,13 +302,13 @@ fn exported() -> BTreeSet<String> {
     families(&page()).into_iter().flat_map(named).collect()
 }
 
-/// Every word that begins like this.
+/// Every identifier in `text` that starts with `begin`.
 fn names_with_prefix(text: &str, begin: &str) -> BTreeSet<String> {
     let all = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     all.filter(|name| name.starts_with(begin)).map(str::to_owned).collect()
 }
 
-/// What stands behind this, to the end of its line.
+/// The rest of each line that starts with `begin`.
 fn after(text: &str, begin: &str) -> BTreeSet<String> {
     let lines = text.lines().filter_map(|line| line.trim().strip_prefix(begin));
     lines.map(|rest| rest.trim().to_owned()).collect()
@@ -322,7 +322,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The files of a folder that end like this, without their ends.
+/// The names of a folder's files that have this suffix, without the suffix.
 fn names(folder: &str, end: &'static str) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(root().join(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     entries.filter_map(move |entry| {

@@ -32,7 +32,7 @@ const ACCENTS: [(char, &str); 9] = [
     ('y', "ỳýỷỹỵÿ"),
 ];
 
-/// A search first looks at this many tenants in order. If a tenth of them match, reading on is faster than sorting all matches.
+/// A search first scans this many tenants in order. If a tenth match, scanning on is faster than sorting all matches.
 const SAMPLE: usize = 500;
 
 /// The index of one node. Cheap to clone.
@@ -77,7 +77,7 @@ const KEPT_ORDERS: [SortOrder; 3] = [SortOrder::Slug, SortOrder::DisplayName, So
 #[derive(Clone)]
 struct IndexedTenant {
     tenant: Arc<Tenant>,
-    /// Its id, slug, display name, domains and labels, folded, one on each line.
+    /// The tenant's id, slug, display name, domains and labels, one on each line, normalized with `fold`.
     text: Arc<str>,
 }
 
@@ -131,7 +131,7 @@ impl SortOrder {
         }
     }
 
-    /// Those that follow the sort key `after`, in this order.
+    /// Sorts the entries, and keeps those that follow the sort key `after`.
     fn sort(self, entries: Vec<IndexedTenant>, after: Option<&String>) -> Vec<IndexedTenant> {
         let compare = |one: &String, other: &String| match self {
             SortOrder::Newest => other.cmp(one),
@@ -148,7 +148,7 @@ impl SortOrder {
 }
 
 impl Index {
-    /// The cost is proportional to the changes since the last call.
+    /// Updates the index. The cost is proportional to the changes since the last call.
     fn update(&mut self, tenants: &Tenants) {
         let indexed = std::mem::replace(&mut self.tenants, tenants.clone());
         for change in indexed.diff(tenants) {

@@ -1,4 +1,4 @@
-//! Keeps recent rankings of the tenants by load, so that all pages of a list follow the order of its first.
+//! Keeps recent rankings of the tenants by load, so that all pages of a listing use the same order as the first page.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,16 +7,16 @@ use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_domain::monitoring::top_tenants::By;
 
-/// First pages share a ranking for this long. Agents report their load every five seconds.
+/// New listings reuse a ranking for this long. Agents report their load every five seconds.
 const SHARED_FOR: Duration = Duration::from_secs(2);
 /// A ranking is forgotten when no page has used it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
 /// The most ids in all rankings together. The least recently used ranking goes first.
 const IDS_MAX: usize = 2_000_000;
 
-/// All tenants of one moment, the highest load first.
+/// All tenants at one moment, the highest load first.
 pub(crate) struct Ranking {
-    /// Random, so that another leader does not take it for one of its own.
+    /// It is random, so that another leader does not mistake it for the id of one of its own rankings.
     pub id: u64,
     pub tenants: Vec<TenantId>,
     by: By,
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_ranking_makes_room() {
+    fn the_least_recently_used_ranking_is_evicted() {
         let (rankings, now) = (Rankings::default(), Instant::now());
         let used = rankings.current(By::Size, now, || ids(1)).id;
         let unused = rankings.current(By::Io, now, || ids(1)).id;

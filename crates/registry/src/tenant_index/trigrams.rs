@@ -1,11 +1,11 @@
-//! Finds the texts that may contain a word, by the runs of three bytes in each.
+//! A trigram index: finds the texts that may contain a word, by the three-byte sequences in each text.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 
 type Trigram = [u8; 3];
 
-/// Texts by key. Adding one only appends, and removing one leaves a gap until half of the slots are gaps.
+/// Texts by key. Adding a text appends a slot, and removing one leaves a gap. It is compacted when half are gaps.
 pub(super) struct Trigrams<K, T> {
     slots: Vec<Option<T>>,
     slot_of: HashMap<K, u32>,
@@ -20,7 +20,7 @@ impl<K, T> Default for Trigrams<K, T> {
 }
 
 impl<K: Eq + Hash, T: AsRef<str>> Trigrams<K, T> {
-    /// Every text that contains all the words, and some others. `None` if no word has three bytes.
+    /// Every text that contains all the words, plus some false positives. `None` if every word is under three bytes.
     pub(super) fn candidates<'a>(
         &'a self,
         words: &[String],
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn after_any_changes_it_finds_each_text_that_a_scan_finds_once() {
+    fn after_any_changes_the_index_finds_the_same_texts_as_a_scan() {
         let (mut index, mut texts) = (Trigrams::default(), BTreeMap::new());
         for step in 0..2_000_usize {
             let key = step * 7 % 31;

@@ -3,7 +3,7 @@
 //! ```text
 //! consensus ─► publish ─► window (the last revisions, shared) ◄─ cursor of each stream
 //! ```
-//! A stream holds a cursor, not a queue: what a thousand watchers wait for is in memory once.
+//! Each stream holds a cursor instead of a queue, so an event is in memory once, however many watchers there are.
 
 mod stream;
 mod window;
@@ -37,7 +37,7 @@ impl Default for WatchHub {
 }
 
 impl WatchHub {
-    /// An empty window that begins behind `revision`.
+    /// An empty window that starts after `revision`.
     pub fn new(revision: Revision) -> WatchHub {
         WatchHub {
             window: Arc::new(RwLock::new(Window::beginning_after(revision))),
@@ -45,7 +45,7 @@ impl WatchHub {
         }
     }
 
-    /// Everything after a revision, as it comes. A revision ahead of this node is waited for.
+    /// Subscribes to all changes after a revision. If this node has not reached that revision, the stream waits for it.
     pub fn watch(&self, after: Revision) -> Result<Subscription, Compacted> {
         self.window.read().check(after)?;
         Ok(Subscription::new(self.window.clone(), self.head.subscribe(), after))
@@ -56,8 +56,8 @@ impl WatchHub {
         self.publish_all([(revision, events.into())]);
     }
 
-    /// Publishes the events of several changes, and tells of all of them at once. What the window holds already is a
-    /// replay and changes nothing.
+    /// Publishes the events of several changes, and wakes the watchers once. Revisions that the window already has are
+    /// ignored.
     pub fn publish_all(&self, changes: impl IntoIterator<Item = (Revision, Arc<[Event]>)>) {
         let mut last = None;
         let mut window = self.window.write();
@@ -75,11 +75,11 @@ impl WatchHub {
         }
     }
 
-    /// Begins anew behind a revision: a snapshot took the place of the changes in between.
+    /// Empties the window and restarts it after `revision`, because a snapshot has replaced the changes up to there.
     pub fn restart_after(&self, revision: Revision) {
         let former = std::mem::replace(&mut *self.window.write(), Window::beginning_after(revision));
         self.head.send_replace(revision);
-        // To free up to a hundred thousand changes takes a while, and votes and appends wait for this thread.
+        // Free the old window elsewhere: it can hold 100,000 changes, and this thread also handles votes and appends.
         tokio::task::spawn_blocking(move || drop(former));
     }
 

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 
 use super::window::{Batch, Window};
 
-/// How far a stream that was up to date may fall behind before it is told so.
+/// How many revisions a stream that was up to date may fall behind before it ends with `Lagged`.
 pub const QUEUE_MAX: usize = 1_024;
-/// Batches taken under one lock.
+/// The most batches copied while the window is locked.
 const TAKE_MAX: usize = 256;
 
 /// What a stream yields.
@@ -21,12 +21,12 @@ const TAKE_MAX: usize = 256;
 pub enum WatchItem {
     /// The next change.
     Batch(Arc<Batch>),
-    /// The consumer was too slow, or a snapshot took the place of changes it had not seen. Nothing after
-    /// this revision was delivered; the stream is over.
+    /// The stream has ended, because the consumer was too slow or a snapshot replaced changes that it had not seen.
+    /// Nothing after `resume_after` was delivered.
     Lagged { resume_after: Revision },
 }
 
-/// Everything after a revision, in order.
+/// A stream of all changes after a revision, in order.
 pub struct Subscription {
     window: Arc<RwLock<Window>>,
     head: watch::Receiver<Revision>,
@@ -45,7 +45,7 @@ impl Subscription {
         Subscription { window, head, cursor: after, taken: VecDeque::new(), is_live: false, is_over: false }
     }
 
-    /// The next change, waited for; `None` once the stream has lagged or the node stops.
+    /// Waits for the next change. Returns `None` once the stream has lagged or the node stops.
     pub async fn next(&mut self) -> Option<WatchItem> {
         loop {
             if self.is_over {
@@ -66,7 +66,7 @@ impl Subscription {
         }
     }
 
-    /// As a stream, for a response body.
+    /// Converts it to a `Stream`, for a response body.
     pub fn into_stream(self) -> impl Stream<Item = WatchItem> + Send {
         futures::stream::unfold(self, |mut own| async move {
             let item = pin!(own.next()).await?;
@@ -74,7 +74,7 @@ impl Subscription {
         })
     }
 
-    /// Takes what is there. A stream that is still catching up may be far behind; one that was live may not.
+    /// Copies the next batches. A stream that is still catching up may be far behind, but one that was live may not.
     fn take(&mut self) -> Result<(), ()> {
         let window = self.window.read();
         if window.check(self.cursor).is_err() {

@@ -30,7 +30,7 @@ async fn a_stream_resumes_anywhere_in_the_window_and_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_stream_from_the_future_waits_for_it() {
+async fn a_stream_that_starts_at_a_future_revision_waits_for_it() {
     let hub = WatchHub::default();
     fill(&hub, 1..=1);
     let mut stream = hub.watch(Revision(2)).unwrap();
@@ -39,7 +39,7 @@ async fn a_stream_from_the_future_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_slow_consumer_hears_that_it_lagged_and_where_to_resume() {
+async fn a_slow_consumer_gets_lagged_with_a_resume_point() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
@@ -52,7 +52,7 @@ async fn a_slow_consumer_hears_that_it_lagged_and_where_to_resume() {
 }
 
 #[tokio::test]
-async fn a_start_behind_the_window_is_compacted() {
+async fn a_start_before_the_window_fails_as_compacted() {
     let hub = WatchHub::default();
     fill(&hub, 1..=(WINDOW_MAX as u64 + 5));
     assert_eq!(hub.watch(Revision(4)).err().unwrap().oldest, Revision(6));
@@ -60,7 +60,7 @@ async fn a_start_behind_the_window_is_compacted() {
 }
 
 #[tokio::test]
-async fn a_snapshot_in_between_is_told_to_open_streams() {
+async fn installing_a_snapshot_ends_open_streams_with_lagged() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
@@ -76,7 +76,7 @@ async fn a_snapshot_in_between_is_told_to_open_streams() {
 }
 
 #[tokio::test]
-async fn a_replay_is_not_told_twice() {
+async fn a_replayed_revision_is_not_delivered_twice() {
     let hub = WatchHub::default();
     fill(&hub, 1..=5);
     fill(&hub, 1..=6);
@@ -99,7 +99,7 @@ async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
     assert_eq!(batch.wire("vpn", || None), None);
     assert_eq!(batch.wire("vpn", || unreachable!("encoded again")), None);
 
-    // Nobody who is up to date wants it any more: it is not kept beside the events.
+    // Once no up-to-date watcher can need the batch, its encoding is no longer cached.
     fill(&hub, 2..=(QUEUE_MAX as u64 + 1));
     let mut encoded = 0;
     for _ in 0..2 {
@@ -111,7 +111,7 @@ async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
     assert_eq!(encoded, 2);
 }
 
-/// What etcd got wrong, by the number of its report; raft.md of the research has the list.
+/// Watch bugs that etcd had. Each test names the etcd issue that reported the bug.
 mod as_etcd_did {
     use reeve_domain::TenantId;
 
@@ -121,9 +121,9 @@ mod as_etcd_did {
         Event::Gone(TenantId::parse("t_000000000000").unwrap())
     }
 
-    /// 18089: deleted keys were missing after a compaction at the deletion.
+    /// etcd 18089: deleted keys were missing after a compaction at the deletion's revision.
     #[tokio::test]
-    async fn a_history_that_begins_at_a_deletion_shows_it_or_says_that_it_does_not() {
+    async fn a_deletion_at_the_start_of_the_window_is_delivered_or_reported_as_compacted() {
         let hub = WatchHub::default();
         hub.publish(Revision(1), vec![Event::Node]);
         hub.publish(Revision(2), vec![gone()]);
@@ -137,7 +137,7 @@ mod as_etcd_did {
         assert_eq!(revision(&mut hub.watch(Revision(2)).unwrap()).await, 3);
     }
 
-    /// 19179: a start exactly at the compacted revision.
+    /// etcd 19179: a watch that started exactly at the compacted revision.
     #[tokio::test]
     async fn a_start_at_the_last_compacted_revision_misses_nothing() {
         let hub = WatchHub::default();
@@ -149,9 +149,9 @@ mod as_etcd_did {
         assert_eq!(revision(&mut stream).await, 52);
     }
 
-    /// 20221: a start in the future got what came before it.
+    /// etcd 20221: a watch that started at a future revision received earlier events.
     #[tokio::test]
-    async fn a_start_in_the_future_hears_nothing_of_the_past() {
+    async fn a_start_at_a_future_revision_gets_no_earlier_events() {
         let hub = WatchHub::default();
         fill(&hub, 1..=3);
         let mut stream = hub.watch(Revision(10)).unwrap();
@@ -159,15 +159,15 @@ mod as_etcd_did {
             fill(&hub, until..=until);
             fill(&hub, 1..=until);
         }
-        // After a gap the window begins anew: what lies before it cannot be told, and is not.
+        // After a gap the window restarts, and nothing before the gap is delivered.
         fill(&hub, 11..=12);
         assert_eq!(revision(&mut stream).await, 11);
         assert_eq!(revision(&mut stream).await, 12);
     }
 
-    /// 17529: a slow watcher lost events, and kept others from theirs.
+    /// etcd 17529: a slow watcher lost events, and blocked other watchers.
     #[tokio::test]
-    async fn a_slow_stream_loses_nothing_and_holds_up_nobody() {
+    async fn a_slow_stream_loses_nothing_and_blocks_no_other_stream() {
         let hub = WatchHub::default();
         let (mut slow, mut quick) = (hub.watch(Revision(0)).unwrap(), hub.watch(Revision(0)).unwrap());
         fill(&hub, 1..=1);
@@ -184,7 +184,7 @@ mod as_etcd_did {
                             lagged += 1;
                             slow = hub.watch(resume_after).unwrap();
                         }
-                        None => panic!("it ended in silence"),
+                        None => panic!("the stream ended without Lagged"),
                     }
                     if received.last() == Some(&next) {
                         break;
@@ -192,7 +192,7 @@ mod as_etcd_did {
                 }
             }
         }
-        assert!(lagged >= 3, "it was told {lagged} times");
+        assert!(lagged >= 3, "the stream lagged {lagged} times");
         assert_eq!(received, (1..=4_500).collect::<Vec<_>>());
     }
 }

@@ -10,9 +10,9 @@ use reeve_domain::{Event, Revision};
 /// Revisions that are kept in memory for streams that resume.
 pub const WINDOW_MAX: usize = 100_000;
 
-/// Encoded changes are kept for the newest ones: who is further behind encodes for itself.
+/// Encodings are cached for this many recent changes. A watcher that is further behind encodes its own.
 const WIRE_MAX: usize = super::QUEUE_MAX;
-/// Networks for which a change is encoded; watchers of others encode for themselves.
+/// The most networks for which a change's encoding is cached. Watchers on further networks encode their own.
 const NETWORKS_MAX: usize = 8;
 
 /// All events of one change.
@@ -26,7 +26,7 @@ pub struct Batch {
 #[derive(Debug, Default)]
 struct EncodedBatch {
     is_old: bool,
-    /// By network; none when there is nothing to tell.
+    /// The encoding for each network. `None` if the change has nothing to send.
     encoded: Vec<(Box<str>, Option<Bytes>)>,
 }
 
@@ -36,7 +36,7 @@ impl Batch {
         Batch { revision, events, wire: Mutex::default() }
     }
 
-    /// What everybody is sent who sees all of it from a network: the first encodes, the others share.
+    /// The encoded batch for unrestricted watchers on a network. The first caller encodes it, and later ones share it.
     pub fn wire(&self, network: &str, encode: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         let mut wire = self.wire.lock();
         if let Some((_, bytes)) = wire.encoded.iter().find(|(known, _)| **known == *network) {
@@ -49,19 +49,19 @@ impl Batch {
         bytes
     }
 
-    /// From here on nothing encoded is kept.
+    /// Drops the cached encodings, and stops caching new ones.
     fn grow_old(&self) {
         *self.wire.lock() = EncodedBatch { is_old: true, encoded: Vec::new() };
     }
 }
 
-/// The start that was asked for is behind the window.
+/// The requested start is older than the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "changes before revision {oldest} are compacted; list everything again, and watch from that revision"
 )]
 pub struct Compacted {
-    /// The first revision that can still be had.
+    /// The oldest revision that is still available.
     pub oldest: Revision,
 }
 
@@ -83,8 +83,8 @@ impl Window {
         Ok(())
     }
 
-    /// Adds the next revision; false when it is known already. After a gap the window begins anew, so that
-    /// nobody can read across it.
+    /// Adds the next revision. Returns false if it is already known. After a gap the window restarts, so that no stream
+    /// reads across the gap.
     pub(super) fn push(&mut self, batch: Batch) -> bool {
         let head = self.head();
         if batch.revision <= head {

@@ -61,7 +61,7 @@ impl<'a> Audience<'a> {
             }
     }
 
-    /// As in the list of approvals. Of one that has left State, the tenants are no longer known.
+    /// Applies the same rule as the list of approvals. For an approval no longer in the State, the tenants are unknown.
     fn sees_approval(&self, id: &ApprovalId) -> bool {
         let allows = |action| role::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {

@@ -73,7 +73,7 @@ pub async fn run(node: NodeContext, stop: CancellationToken) {
 /// Delivers to one webhook until it is removed or this term ends.
 async fn deliver(node: NodeContext, name: Name, revision: Revision) {
     let term = node.consensus.term();
-    // State then has all that an earlier leader committed.
+    // Confirm leadership, so that the State includes the progress that earlier leaders committed.
     if policy::for_controller(&node.consensus).await.is_err() {
         return;
     }
@@ -107,7 +107,7 @@ async fn deliver(node: NodeContext, name: Name, revision: Revision) {
 struct Worker {
     delivery: Delivery,
     replays: u64,
-    /// What `sender` was opened with.
+    /// The settings with which `sender` was opened.
     spec: Spec,
     sender: Option<Sender>,
     committed: Instant,
@@ -133,7 +133,7 @@ impl Worker {
         }
         self.replays = hook.replays;
         if self.spec != hook.spec {
-            // An edit may have removed the cause of a failure, so the pauses end.
+            // An edit may have removed the cause of a failure, so reset the backoff.
             (self.spec, self.sender) = (hook.spec.clone(), None);
             self.delivery = Delivery::new(std::mem::take(&mut self.delivery.progress));
         }

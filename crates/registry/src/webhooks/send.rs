@@ -16,7 +16,7 @@ use crate::NodeContext;
 use crate::controllers::wall;
 
 const CONTENT_TYPE: &str = "application/cloudevents+json";
-/// Shorter than the time for which a client waits for one node.
+/// The timeout of a test delivery. It must be shorter than a client's timeout for a call to one node.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
@@ -28,14 +28,14 @@ struct CloudEvent<'a> {
     event_type: String,
     subject: &'a str,
     time: String,
-    /// The extension of this name: it sorts as text in the order of the events.
+    /// The CloudEvents `sequence` extension. Sorting it as text gives the order of the events.
     sequence: String,
     datacontenttype: &'static str,
     data: &'a Data,
 }
 
 impl<'a> CloudEvent<'a> {
-    /// A revision is never used twice, even after a restore of the registry, so neither is an id.
+    /// The event's id is unique, because a revision is never used twice, even after a restore of the registry.
     fn new(
         state: &State,
         name: &str,
@@ -112,7 +112,7 @@ impl Sender {
     }
 
     async fn post(&self, message: &CloudEvent<'_>) -> Outcome {
-        // Names and numbers cannot fail to be written.
+        // Serializing cannot fail: the event holds only text and numbers.
         let body = serde_json::to_vec(message).unwrap_or_default();
         let former = self.former.as_ref().filter(|(_, end)| wall() < *end);
         let mut keys = vec![self.key.as_slice()];
@@ -133,7 +133,7 @@ impl Sender {
     }
 }
 
-/// Sends the test event of the audit record at this revision, once. Returns its id, and the error if it failed.
+/// Sends one test event, identified by its audit record's revision. Returns its id, and the error if it failed.
 pub async fn send_test(
     node: &NodeContext,
     state: &State,

@@ -9,22 +9,22 @@ use reeve_storage::store::{Reason, StoreError};
 use super::names::ObjectKind;
 use super::{BackupStore, BackupStoreError, Slot};
 
-/// Objects of one cluster; more are not looked at.
+/// The most objects of one cluster. Listing more is an error.
 const OBJECTS_MAX: usize = 10_000;
-/// What is taken away in one go; the next look goes on.
+/// The most objects deleted in one round. The next round continues.
 const GONE_MAX: usize = 100;
 
-/// What lies there, of this cluster.
+/// This cluster's objects in the store.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// The newest first, each with its objects, the mark before the file.
+    /// The complete backups, newest first. Each lists its completion marker before its file.
     kept: Vec<(Slot, Vec<String>)>,
-    /// Files without a mark, marks without a file.
+    /// Files without a marker, and markers without a file.
     loose: Vec<(Slot, String)>,
 }
 
 impl BackupStore {
-    /// Looks what is there.
+    /// Lists this cluster's objects.
     pub async fn inventory(&self) -> Result<Inventory, BackupStoreError> {
         let offset = self.store.path(self.names.begin());
         let own_begin = self.names.begin();
@@ -35,7 +35,7 @@ impl BackupStore {
                 continue;
             };
             if !name.starts_with(own_begin) && self.store.lists_in_order() {
-                // A bucket lists in order, so that a crowded one costs no more.
+                // A bucket lists in name order, so no more of this cluster's objects follow.
                 break;
             }
             let Some(object) = self.names.read(&name) else {
@@ -60,7 +60,7 @@ impl BackupStore {
             let files: Vec<_> = found.iter().filter(|(_, o)| **o == ObjectKind::File(slot)).collect();
             let name = match files.as_slice() {
                 [] => None,
-                // Nobody else can set this mark, so it is this one's; else the mark says whose.
+                // A slot's only file must be the marked one. With several files, read the marker.
                 [(only, _)] => Some((*only).clone()),
                 _ => self.marked(slot).await?.map(|mark| mark.file),
             };
@@ -84,7 +84,7 @@ impl BackupStore {
         Ok(seen)
     }
 
-    /// Takes away what is too much and what is half done; says how much of each.
+    /// Deletes expired backups and the remains of failed ones. Returns the number of objects deleted.
     pub async fn tidy(&self, seen: &Inventory, keep: usize, oldest: Slot) -> Result<usize, BackupStoreError> {
         let names = seen.surplus(keep, oldest);
         let mut gone = 0;
@@ -97,7 +97,7 @@ impl BackupStore {
         Ok(gone)
     }
 
-    /// Gives up uploads that nobody goes on with: their slot, or a later one, is kept.
+    /// Aborts abandoned uploads: those whose slot, or a later one, has a complete backup.
     pub async fn sweep_uploads(&self, seen: &Inventory) -> Result<usize, BackupStoreError> {
         let Some(newest) = seen.newest() else {
             return Ok(0);
@@ -119,24 +119,24 @@ impl ObjectKind {
 }
 
 impl Inventory {
-    /// The newest that counts.
+    /// The slot of the newest complete backup.
     pub fn newest(&self) -> Option<Slot> {
         self.kept.first().map(|(slot, _)| *slot)
     }
 
-    /// Backups that count.
+    /// The number of complete backups.
     pub fn kept(&self) -> usize {
         self.kept.len()
     }
 
-    /// What goes, in this order: all but the `keep` newest, all before `oldest`, never the newest of all; and what
-    /// was left half done where something newer is whole.
+    /// The objects to delete, in order. First come backups beyond the `keep` newest or before `oldest`, but never the
+    /// newest one. Then come incomplete backups whose slot, or a later one, has a complete backup.
     fn surplus(&self, keep: usize, oldest: Slot) -> Vec<String> {
         let Some(newest) = self.newest() else {
             return Vec::new();
         };
         let mut names = Vec::new();
-        // The oldest first; of each the mark first: no mark is left without its file.
+        // Delete the oldest first, and each marker before its file, so that no marker outlives its file.
         for (nth, (slot, objects)) in self.kept.iter().enumerate().rev() {
             if nth > 0 && (nth >= keep || *slot < oldest) {
                 names.extend(objects.iter().cloned());

@@ -15,7 +15,7 @@ use super::{BackupStoreError, CompletionMarker, Slot, read, read_mark};
 use crate::backup::{BackupError, VerifyReport};
 use crate::keys::KeyProvider;
 
-/// Objects that are looked at below a URL.
+/// The most objects listed under a URL.
 const OBJECTS_MAX: usize = 100_000;
 
 /// A backup in a folder or a bucket.
@@ -62,19 +62,19 @@ impl StoredBackup {
         self.path.filename().unwrap_or_default()
     }
 
-    /// What its mark says its sum is.
+    /// The SHA-256 in its completion marker.
     pub fn sum(&self) -> Option<&str> {
         self.mark.as_ref().map(|mark| mark.sha256.as_str())
     }
 
-    /// Reads it whole, as it comes; nothing reaches a disk.
+    /// Verifies the backup while streaming it. Nothing is written to disk.
     pub async fn verify(&self, root: Option<Arc<dyn KeyProvider>>) -> Result<VerifyReport, BackupStoreError> {
         let report = read(self.store.objects(), &self.path, root).await?;
         is_meant(self.sum(), &report)?;
         Ok(report)
     }
 
-    /// Copies it, sealed as it is, into a file that is not there yet.
+    /// Downloads the backup, still encrypted, to a file that must not exist.
     pub async fn fetch(&self, to: &File) -> Result<(), BackupStoreError> {
         let wrong = |error: std::io::Error| BackupError::file(to, error);
         let mut file = std::fs::File::create_new(to).map_err(wrong)?;
@@ -87,7 +87,7 @@ impl StoredBackup {
     }
 }
 
-/// Holds what was read to what its mark says.
+/// Checks the file's SHA-256 against the one in its completion marker.
 pub fn is_meant(sum: Option<&str>, report: &VerifyReport) -> Result<(), BackupError> {
     match sum {
         Some(sum) if sum != report.sum => Err(BackupError::Odd(format!(
@@ -98,7 +98,7 @@ pub fn is_meant(sum: Option<&str>, report: &VerifyReport) -> Result<(), BackupEr
     }
 }
 
-/// The newest that counts, when all below a URL are of one cluster.
+/// The name of the newest complete backup under a URL. Fails if backups of several clusters are there.
 async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     let mut clusters: BTreeMap<String, (Slot, String)> = BTreeMap::new();
     let mut all = store.objects().list(store.prefix());
@@ -115,7 +115,7 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
         let Some((cluster, slot)) = mark_of_any(&name).or_else(|| earlier_of_any(&name)) else {
             continue;
         };
-        // Programs of before wrote the beginning of the cluster's id.
+        // Older releases put only a prefix of the cluster's id in the name.
         let same =
             clusters.keys().find(|known| known.starts_with(&cluster) || cluster.starts_with(*known)).cloned();
         let entry = clusters.entry(same.unwrap_or(cluster)).or_insert((slot, name.clone()));

@@ -35,7 +35,7 @@ use reeve_consensus::mutant::Mutant;
 const MARK_FORMAT: u32 = 1;
 const MARK_BYTES_MAX: u64 = 64 << 10;
 
-/// A multiple of the period between two backups, in milliseconds since 1970. Each holds one backup.
+/// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(pub u64);
 
@@ -45,7 +45,7 @@ impl Slot {
     }
 }
 
-/// A place for backups of one cluster.
+/// The location of one cluster's backups.
 #[derive(Clone)]
 pub struct BackupStore {
     store: Store,
@@ -53,29 +53,29 @@ pub struct BackupStore {
     cluster_id: String,
 }
 
-/// What makes a file count.
+/// The object that marks a backup as complete.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletionMarker {
     pub format: u32,
     pub cluster_id: String,
     pub file: String,
     pub bytes: u64,
-    /// As `snapshot verify` tells it.
+    /// The same sum that `snapshot verify` prints.
     pub sha256: String,
     pub revision: u64,
     pub saved_ms: u64,
     pub node: u64,
 }
 
-/// What came of it.
+/// Which node's backup was marked complete for a slot.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SlotOutcome {
     Ours(String),
-    /// Another node was quicker.
+    /// Another node finished first.
     Theirs,
 }
 
-/// Why nothing was kept.
+/// Why an operation on the backup store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupStoreError {
     #[error(transparent)]
@@ -107,7 +107,7 @@ impl BackupStoreError {
 }
 
 impl BackupStore {
-    /// Opens what a URL names; a folder is made when it is missing, a bucket is not.
+    /// Opens the store at a URL. A missing folder is created, but a missing bucket is not.
     pub fn open(
         url: &str,
         s3: &S3Settings,
@@ -122,7 +122,7 @@ impl BackupStore {
         })
     }
 
-    /// Keeps one more. It counts only once it was read back whole, and nobody else's counts for this slot.
+    /// Writes a backup and verifies it. Then marks it complete, unless another node has already marked this slot.
     pub async fn keep(
         &self,
         root: Arc<dyn KeyProvider>,
@@ -138,7 +138,7 @@ impl BackupStore {
         let report = match written {
             Ok(report) => report,
             Err(error) => {
-                // What stopped it is worth more than what may stop the cleaning up.
+                // Ignore an error in the cleanup: the original error matters more.
                 let _ = self.store.objects().delete(&file).await;
                 return match self.marked(slot).await {
                     Ok(Some(_)) => Ok(SlotOutcome::Theirs),
@@ -156,7 +156,7 @@ impl BackupStore {
             saved_ms: header.saved_ms,
             node: header.node,
         };
-        // After an error nobody knows whether the mark is there: the file stays, and is swept if it is not.
+        // After an error, the marker may or may not exist. Keep the file; a later cleanup deletes it if it is unmarked.
         match self.mark(slot, &mark).await? {
             true => Ok(SlotOutcome::Ours(name)),
             false => {
@@ -166,7 +166,7 @@ impl BackupStore {
         }
     }
 
-    /// Uploads one and reads it back; what comes back is what was written.
+    /// Uploads a backup, then reads it back and verifies it.
     async fn write(
         &self,
         file: &Path,
@@ -194,7 +194,7 @@ impl BackupStore {
                 break;
             }
         }
-        // A writer that is still at it ends now.
+        // Closing the channel stops the writer, if it is still running.
         drop(pieces);
         let written = writing.await.map_err(|error| BackupStoreError::Ended(error.to_string()))?;
         let finished: Result<_, BackupStoreError> = match (put, written) {
@@ -229,7 +229,7 @@ impl BackupStore {
         }
     }
 
-    /// Sets the mark of a slot; false when another one has it.
+    /// Creates a slot's completion marker. Returns false if another backup already has it.
     async fn mark(&self, slot: Slot, mark: &CompletionMarker) -> Result<bool, BackupStoreError> {
         let bytes = serde_json::to_vec(mark).map_err(|error| BackupStoreError::Ended(error.to_string()))?;
         let mode = match Mutant::OverwriteMark.is_planted() {
@@ -241,7 +241,7 @@ impl BackupStore {
         let Err(error) = put.await else {
             return Ok(true);
         };
-        // Another one has it, or the answer to our own was lost.
+        // Either another node created the marker, or this node did and the response was lost.
         match self.marked(slot).await? {
             Some(found) => Ok(found == *mark),
             None => Err(error.into()),
@@ -274,7 +274,7 @@ async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Completi
     Ok(Some(mark))
 }
 
-/// Reads all of a file, and believes nothing of it.
+/// Streams a file from the store, and verifies it.
 async fn read(
     store: &dyn ObjectStore,
     path: &Path,
@@ -293,7 +293,7 @@ async fn read(
             failure = Some(seen.clone());
             io::Error::other(seen)
         });
-        // The reader may have seen enough; it says why itself.
+        // The reader may have stopped early. It then returns its own error.
         if send.send(piece).await.is_err() || failure.is_some() {
             break;
         }

@@ -13,17 +13,17 @@ const MARK: &str = ".kept";
 const EARLIER_ID: usize = 8;
 const EARLIER_PART: &str = ".snapshot.part";
 
-/// What a name of ours is.
+/// The kind of object that a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     File(Slot),
     Mark(Slot),
     Earlier(Slot),
-    /// Half of one, by a program that knew no marks.
+    /// An unfinished upload from an older release, which wrote no markers.
     EarlierPart(Slot),
 }
 
-/// The names of one cluster.
+/// The object names of one cluster.
 #[derive(Clone, Debug)]
 pub struct ObjectNames {
     own: String,
@@ -44,7 +44,7 @@ impl ObjectNames {
         format!("{}{:013}{MARK}", self.own, slot.0)
     }
 
-    /// What all of them begin with.
+    /// The prefix that all of this cluster's names share.
     pub fn begin(&self) -> &str {
         self.earlier.trim_end_matches('-')
     }
@@ -66,13 +66,13 @@ impl ObjectNames {
     }
 }
 
-/// Which cluster's mark this is, whoever it is; the newest of each is looked for when all nodes are lost.
+/// Parses the name of any cluster's marker. A restore uses it to find the newest backup without knowing the cluster.
 pub fn mark_of_any(name: &str) -> Option<(String, Slot)> {
     let (cluster, at) = name.strip_suffix(MARK)?.rsplit_once('-')?;
     Some((cluster.to_owned(), slot(at)?))
 }
 
-/// The same for what counts by itself.
+/// Like `mark_of_any`, for a backup in the older format, which has no marker.
 pub fn earlier_of_any(name: &str) -> Option<(String, Slot)> {
     let (rest, revision) = name.strip_suffix(FILE)?.rsplit_once("-r")?;
     number(revision)?;
@@ -109,7 +109,7 @@ mod tests {
     const AT: Slot = Slot(1_764_000_000_000);
 
     #[test]
-    fn what_was_named_is_known_again() {
+    fn formatted_names_parse_back() {
         let names = ObjectNames::new("hospital", "0190-ab");
         assert_eq!(names.read(&names.file(AT, 7, 2, 9)), Some(ObjectKind::File(AT)));
         assert_eq!(names.read(&names.mark(AT)), Some(ObjectKind::Mark(AT)));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_somebody_elses() {
+    fn other_names_are_not_recognised() {
         let names = ObjectNames::new("hospital", "0123456789");
         let other = ObjectNames::new("hospital", "012345678a");
         for name in [

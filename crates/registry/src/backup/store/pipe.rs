@@ -5,10 +5,10 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-/// Pieces that wait.
+/// The most chunks that the channel holds.
 pub(super) const QUEUE_MAX: usize = 8;
 
-/// Takes each piece on to whoever uploads them.
+/// Returns a callback that sends each chunk to the upload task.
 pub(super) fn give(to: mpsc::Sender<Bytes>) -> impl FnMut(Vec<u8>) -> io::Result<()> {
     move |piece| {
         let sent = to.blocking_send(piece.into());
@@ -16,7 +16,7 @@ pub(super) fn give(to: mpsc::Sender<Bytes>) -> impl FnMut(Vec<u8>) -> io::Result
     }
 }
 
-/// What is downloaded, as something to read from.
+/// Adapts the downloaded chunks to `Read`.
 pub(super) struct ChannelReader {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,

@@ -33,10 +33,10 @@ pub(super) struct TestRegistry {
 }
 
 impl TestRegistry {
-    /// Founded, with some regions and tokens.
+    /// A bootstrapped registry with some regions and tokens.
     pub(super) fn busy() -> TestRegistry {
         let mut world = TestRegistry::default();
-        // Authorities that begin in sixty years: a file of today can still be restored then.
+        // Date the CAs sixty years ahead, so that a golden file written today does not expire.
         let later = SystemTime::now() + Duration::from_secs(60 * 365 * 86_400);
         let root = ca::root("hospital", later).unwrap();
         let issuing = ca::issuing(&root, "hospital", later).unwrap();
@@ -113,7 +113,7 @@ impl TestRegistry {
         self.save_as(&self.header(), &self.changes)
     }
 
-    /// Whatever is told, sealed as if it were true.
+    /// Writes a backup with any header and changes, without checking that they match the State.
     pub(super) fn save_as(&self, header: &Header, changes: &[Change]) -> Vec<u8> {
         let mut file = Vec::new();
         let copy = BackupSource {

@@ -18,7 +18,7 @@ pub(super) fn names(folder: &Path) -> BTreeSet<String> {
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// A node keeps what it has, or loses half of it on the way.
+/// Stores a backup as `node`. With `lost`, the archive ends early, so the backup fails.
 pub(super) async fn keep(
     store: &BackupStore,
     slot: u64,
@@ -60,13 +60,13 @@ async fn newest(store: &BackupStore) -> Option<Slot> {
 }
 
 #[tokio::test]
-async fn the_newest_are_kept_and_nobody_elses_are_touched() {
+async fn retention_keeps_the_newest_backups_and_ignores_foreign_objects() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("kept");
     let store = open(&folder, ID);
     assert_eq!(newest(&store).await, None);
     keep(&open(&folder, "99999999"), 1_000_000_000_000, 1, false).await.unwrap();
-    // One that a program of before kept, and what one left half done.
+    // A complete and an unfinished backup from an older release.
     let earlier = "hospital-01234567-1000000002000-r9.snapshot";
     std::fs::write(folder.join(earlier), "whole").unwrap();
     std::fs::write(folder.join(format!("{earlier}.part")), "half").unwrap();
@@ -82,7 +82,7 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
 
     let seen = store.inventory().await.unwrap();
     assert_eq!((seen.newest(), seen.kept()), (Some(Slot(1_000_000_030_000)), 3));
-    // The earlier one, its half, and the half of a node that died.
+    // Three objects go: the older release's two, and the unmarked file of a node that crashed.
     assert_eq!(store.tidy(&seen, 2, Slot(0)).await.unwrap(), 3);
     assert_eq!(store.sweep_uploads(&seen).await.unwrap(), 1);
     let left = names(&folder);
@@ -90,18 +90,18 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     assert_eq!(gone, [earlier.to_owned(), format!("{earlier}.part")]);
     assert_eq!(left.iter().filter(|name| name.contains(ID)).count(), 4, "{left:?}");
 
-    // Age takes all but the newest, however old that is.
+    // The age limit deletes all but the newest backup, however old that one is.
     let seen = store.inventory().await.unwrap();
     assert_eq!(store.tidy(&seen, 9, Slot(u64::MAX)).await.unwrap(), 2);
     assert_eq!(newest(&store).await, Some(Slot(1_000_000_030_000)));
 }
 
 #[tokio::test]
-async fn a_mark_is_set_once_and_only_for_what_is_whole() {
+async fn a_slot_is_marked_once_and_only_for_a_complete_backup() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), ID);
     let SlotOutcome::Ours(name) = keep(&store, 1_000_000_000_000, 1, false).await.unwrap() else {
-        panic!("somebody else kept it");
+        panic!("another node stored this slot");
     };
     let before = (names(dir.path()), std::fs::read(dir.path().join(&name)).unwrap());
     let again = keep(&store, 1_000_000_000_000, 2, false).await.unwrap();
@@ -111,12 +111,12 @@ async fn a_mark_is_set_once_and_only_for_what_is_whole() {
 
     let lost = keep(&store, 1_000_000_060_000, 1, true).await.unwrap_err();
     assert!(lost.to_string().contains("archive ends before"), "{lost}");
-    assert_eq!(newest(&store).await, Some(Slot(1_000_000_000_000)), "half a backup counts");
+    assert_eq!(newest(&store).await, Some(Slot(1_000_000_000_000)), "an incomplete backup was marked");
     assert_eq!(names(dir.path()), before.0);
 }
 
 #[tokio::test]
-async fn the_newest_of_a_folder_is_found_without_a_node() {
+async fn the_newest_backup_in_a_folder_is_found_without_a_node() {
     let dir = tempfile::tempdir().unwrap();
     let (store, url) = (open(dir.path(), ID), format!("file://{}", dir.path().display()));
     let find = async |url: &str| StoredBackup::find(url, &S3Settings::default()).await;
@@ -125,7 +125,7 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
     std::fs::write(dir.path().join("hospital-01234567-0999999999999-r1.snapshot"), "of before").unwrap();
     keep(&store, 1_000_000_000_000, 1, false).await.unwrap();
     let SlotOutcome::Ours(name) = keep(&store, 1_000_000_060_000, 1, false).await.unwrap() else {
-        panic!("somebody else kept it");
+        panic!("another node stored this slot");
     };
     let source = find(&url).await.unwrap();
     assert_eq!(source.name(), name);

@@ -8,11 +8,11 @@ use crate::backup::{BackupError, check};
 
 fn refused(file: &[u8]) -> String {
     let outside = check(file, None, &mut |_| Ok(()));
-    assert!(outside.is_ok(), "its sums are not right: {outside:?}");
+    assert!(outside.is_ok(), "the checksums must be valid: {outside:?}");
     check(file, Some(&key()), &mut |_| Ok(())).unwrap_err().to_string()
 }
 
-/// The same file with other frames, and sums that fit them.
+/// Rewrites a file with changed frames and valid checksums.
 fn rewritten(file: &[u8], change: impl FnOnce(&mut Vec<Frame>)) -> Vec<u8> {
     let mut reader = FrameReader::begin(file).unwrap();
     let mut frames = Vec::new();
@@ -30,7 +30,7 @@ fn rewritten(file: &[u8], change: impl FnOnce(&mut Vec<Frame>)) -> Vec<u8> {
 }
 
 #[test]
-fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
+fn changed_moved_repeated_or_missing_blocks_are_refused() {
     let file = TestRegistry::busy().save();
     assert_eq!(rewritten(&file, |_| {}), file);
     type Tamper = fn(&mut Vec<Frame>);
@@ -54,7 +54,7 @@ fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
 }
 
 #[test]
-fn a_state_that_is_not_the_headers_is_refused() {
+fn a_state_that_does_not_match_the_header_is_refused() {
     let world = TestRegistry::busy();
     let mut header = world.header();
     header.state_hash[0] ^= 1;
@@ -67,7 +67,7 @@ fn a_state_that_is_not_the_headers_is_refused() {
 }
 
 #[test]
-fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
+fn an_archive_with_a_gap_or_a_changed_record_is_refused() {
     let world = TestRegistry::busy();
     let hole: Vec<_> = world.changes.iter().filter(|c| c.revision.0 != 4).cloned().collect();
     let message = refused(&world.save_as(&world.header(), &hole));
@@ -88,7 +88,7 @@ fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
 }
 
 #[test]
-fn a_format_of_tomorrow_is_named() {
+fn a_newer_format_is_reported_by_its_number() {
     let file = TestRegistry::busy().save();
     let newer = rewritten(&file, |frames| {
         #[derive(serde::Serialize)]

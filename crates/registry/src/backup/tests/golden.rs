@@ -1,5 +1,4 @@
-//! A file of each format that was ever written, as the bytes it had then. It is added, never changed: `UPDATE=1`
-//! writes what is missing.
+//! Golden files of every backup format. They never change; `UPDATE=1` only adds missing ones.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +19,7 @@ fn golden() -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores() {
+async fn every_format_verifies_and_a_supported_cluster_version_restores() {
     let file = golden();
     if !file.exists() && std::env::var_os("UPDATE").is_some() {
         fs::write(&file, TestRegistry::busy().save()).unwrap();
@@ -58,7 +57,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     let again = restore(&order).await.unwrap_err().to_string();
     assert!(again.contains("already exists"), "{again}");
 
-    // The folder is a node's: its State and its archive are what was in the file, and the restore itself.
+    // The result is a node's folder. Its State and archive hold the backup's contents, plus the restore's own record.
     let node = order.out.join(format!("n{}", made.node_id));
     for file in ["node.crt", "node.key.pem", "root.crt"] {
         assert!(node.join(file).exists(), "{file}");
@@ -71,7 +70,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     assert_eq!(missing, None);
     assert_eq!((state.revision.0, state.regions.len()), (made.revision, before.regions.len()));
     let cipher = std::sync::Arc::new(ArchiveCipher::new(sealer));
-    // The restore's own thread may hold the archive for a moment more.
+    // Open a copy, because the restore's archive thread may still hold the lock.
     let copy = dir.path().join("archive");
     copy_folder(&data.join("archive"), &copy);
     let archive = Archive::open(copy, cipher).unwrap();

@@ -9,7 +9,7 @@ use crate::keys::RootKey;
 use fixture::{TestRegistry, key};
 
 #[test]
-fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
+fn a_backup_reads_back_unchanged_and_holds_no_plain_text() {
     let world = TestRegistry::busy();
     let file = world.save();
     let mut received = Vec::new();
@@ -33,7 +33,7 @@ fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
 }
 
 #[test]
-fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
+fn a_flipped_bit_is_located_even_without_the_key() {
     let file = TestRegistry::busy().save();
     let ends = file.len().saturating_sub(64);
     for byte in (0..file.len()).filter(|byte| *byte < 200 || *byte >= ends || byte % 5 == 0) {
@@ -41,7 +41,7 @@ fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
         flipped[byte] ^= 1 << (byte % 8);
         match check(flipped.as_slice(), None, &mut |_| Ok(())) {
             Err(BackupError::NoSnapshot(_)) => assert!(byte < 8, "byte {byte}"),
-            // A length that grew swallows what follows; nothing before it is blamed.
+            // The reported offset is the start of the damaged frame, even if the flip made its length larger.
             Err(BackupError::Damaged { at, .. }) => {
                 let byte = byte as u64;
                 assert!(at <= byte && byte < at + (1 << 20), "byte {byte} was found at {at}");
@@ -52,7 +52,7 @@ fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
 }
 
 #[test]
-fn a_file_that_was_cut_or_grew_is_not_whole() {
+fn a_truncated_or_extended_file_is_refused() {
     let file = TestRegistry::busy().save();
     for length in (0..file.len()).step_by(97).chain([file.len() - 1]) {
         let cut = check(&file[..length], None, &mut |_| Ok(()));
@@ -64,7 +64,7 @@ fn a_file_that_was_cut_or_grew_is_not_whole() {
 }
 
 #[test]
-fn another_root_key_is_named_as_such() {
+fn a_wrong_root_key_is_reported_as_the_cause() {
     let file = TestRegistry::busy().save();
     let other = RootKey::new(&[9; 32]);
     let refused = check(file.as_slice(), Some(&other), &mut |_| Ok(())).unwrap_err();

@@ -44,11 +44,11 @@ async fn newest(store: &BackupStore) -> Option<Slot> {
 fn name(kept: SlotOutcome) -> String {
     match kept {
         SlotOutcome::Ours(name) => name,
-        SlotOutcome::Theirs => panic!("somebody else kept it"),
+        SlotOutcome::Theirs => panic!("another node stored this slot"),
     }
 }
 
-/// So large that it goes in parts.
+/// A registry whose backup is large enough for a multipart upload.
 fn large() -> TestRegistry {
     let mut world = TestRegistry::busy();
     for _ in 0..36 {
@@ -64,7 +64,7 @@ fn large() -> TestRegistry {
 }
 
 #[tokio::test]
-async fn what_is_kept_in_a_bucket_comes_back_whole() {
+async fn a_backup_in_a_bucket_reads_back_intact() {
     let server = server().await;
     let store = open(&server);
     assert_eq!(newest(&store).await, None);
@@ -81,7 +81,7 @@ async fn what_is_kept_in_a_bucket_comes_back_whole() {
     let source = format!("{URL}/hospital-0123456789-{SECOND}.kept");
     let source = StoredBackup::find(&source, &settings(&server)).await.unwrap();
     let report = source.verify(Some(Arc::new(key()))).await.unwrap();
-    // Its keys are drawn anew, so that no two of these worlds have one hash; `verify` has compared it with the State.
+    // Each fixture has new keys, so the State hashes differ. `verify` has already checked the hash against the State.
     let (world, header) = (TestRegistry::busy().state, report.inside.unwrap().header);
     assert_eq!(
         (header.revision, header.tenants, header.cluster_id),
@@ -102,7 +102,7 @@ async fn what_is_kept_in_a_bucket_comes_back_whole() {
 }
 
 #[tokio::test]
-async fn each_trouble_has_its_name_and_tells_no_key() {
+async fn each_failure_has_its_own_cause_and_reveals_no_key() {
     let server = server().await;
     let good = settings(&server);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -218,7 +218,7 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
 }
 
 #[tokio::test]
-async fn a_store_that_stumbles_is_asked_again() {
+async fn transient_store_errors_are_retried() {
     let server = server().await;
     let store = open(&server);
     server.fail(Rule::first(2, "PUT", ".snapshot", Fault::Busy));
@@ -233,7 +233,7 @@ async fn a_store_that_stumbles_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_mark_whose_answer_was_lost_is_known_as_ones_own() {
+async fn a_node_recognises_its_own_marker_after_a_lost_response() {
     let server = server().await;
     let store = open(&server);
     server.fail(Rule::first(1, "PUT", ".kept", Fault::LoseAnswer));
@@ -244,7 +244,7 @@ async fn a_mark_whose_answer_was_lost_is_known_as_ones_own() {
 }
 
 #[tokio::test]
-async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
+async fn a_stalled_store_times_out_and_no_backup_is_marked() {
     let server = server().await;
     let s3 = S3Settings { patience_ms: 200, ..settings(&server) };
     let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
@@ -261,7 +261,7 @@ async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
 }
 
 #[tokio::test]
-async fn of_two_at_once_one_is_kept() {
+async fn only_one_of_two_concurrent_backups_is_kept() {
     let server = server().await;
     let (one, two) = (open(&server), open(&server));
     for slot in (0..4).map(|n| FIRST + n * 60_000) {
@@ -281,7 +281,7 @@ async fn of_two_at_once_one_is_kept() {
 }
 
 #[tokio::test]
-async fn a_large_one_goes_in_parts_and_leaves_none_behind() {
+async fn a_large_backup_uses_multipart_and_leaves_no_open_upload() {
     let server = server().await;
     let store = open(&server);
     server.fail(Rule::first(1, "PUT", "partNumber=2", Fault::Busy));
@@ -290,21 +290,21 @@ async fn a_large_one_goes_in_parts_and_leaves_none_behind() {
     assert!(server.requests().iter().any(|request| request.contains("partNumber=3")));
     assert_eq!(server.uploads(), [""; 0]);
 
-    // A part that never comes through: given up at once.
+    // If a part always fails, the upload is aborted at once.
     server.fail(Rule::each("PUT", "partNumber=2", Fault::Cut { after: 1_000 }));
     keep_world(large(), &store, SECOND, 1, false).await.unwrap_err();
     assert_eq!(server.uploads(), [""; 0]);
     assert_eq!(newest(&store).await, Some(Slot(FIRST)));
     server.heal();
 
-    // The answer to the last request is lost, and what it did is there.
+    // The request that completes the upload succeeds, but its response is lost.
     server.fail(Rule::first(1, "POST", "uploadId", Fault::LoseAnswer));
     name(keep_world(large(), &store, SECOND, 1, false).await.unwrap());
     assert_eq!(newest(&store).await, Some(Slot(SECOND)));
 }
 
 #[tokio::test]
-async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
+async fn the_next_node_aborts_a_crashed_nodes_upload() {
     let server = server().await;
     server.fail(Rule::each("PUT", "partNumber=2", Fault::Stall { after: 1_000 }));
     let dying = open(&server);
@@ -319,7 +319,11 @@ async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
 
     let next = open(&server);
     let none = next.inventory().await.unwrap();
-    assert_eq!(next.sweep_uploads(&none).await.unwrap(), 0, "an upload that may go on");
+    assert_eq!(
+        next.sweep_uploads(&none).await.unwrap(),
+        0,
+        "an upload that may still be running is left alone"
+    );
     name(keep(&next, FIRST, 2, false).await.unwrap());
     let seen = next.inventory().await.unwrap();
     assert_eq!(next.sweep_uploads(&seen).await.unwrap(), 1);
@@ -328,7 +332,7 @@ async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
 }
 
 #[tokio::test]
-async fn a_bit_that_turned_in_the_store_is_found() {
+async fn a_flipped_bit_in_the_store_is_detected() {
     let server = server().await;
     let store = open(&server);
     let kept = name(keep(&store, FIRST, 1, false).await.unwrap());
@@ -342,7 +346,7 @@ async fn a_bit_that_turned_in_the_store_is_found() {
         let error = source.verify(None).await.unwrap_err();
         assert_eq!(error.diagnosis().cause, Cause::Store(Reason::Damaged), "{error}");
     }
-    // Another whole one in its place is not the one that was marked.
+    // Replacing the file with another valid backup is detected by the marker's checksum.
     std::fs::write(&path, TestRegistry::busy().save()).unwrap();
     let source = StoredBackup::find(URL, &settings(&server)).await.unwrap();
     let error = source.verify(Some(Arc::new(key()))).await.unwrap_err();
@@ -350,7 +354,7 @@ async fn a_bit_that_turned_in_the_store_is_found() {
 }
 
 #[tokio::test]
-async fn what_is_not_read_back_as_it_was_does_not_count() {
+async fn a_backup_that_reads_back_damaged_is_not_marked() {
     let server = server().await;
     let store = open(&server);
     server.fail(Rule::each("GET", ".snapshot", Fault::FlipAnswer { byte: 700 }));
@@ -366,7 +370,7 @@ async fn what_is_not_read_back_as_it_was_does_not_count() {
 }
 
 #[tokio::test]
-async fn a_server_on_this_machine_may_speak_plain_http() {
+async fn plain_http_is_allowed_on_loopback() {
     let server = Server::start(Options { tls: false, ..Options::default() }).await.unwrap();
     name(keep(&open(&server), FIRST, 1, false).await.unwrap());
 }

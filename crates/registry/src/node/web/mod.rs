@@ -32,9 +32,9 @@ use self::socket::Socket;
 use super::shutdown::TaskGroup;
 use crate::config::{Config, Web};
 
-/// Between two tries when the process has no descriptor left for a new connection.
+/// The pause before the next `accept` when the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// What one connection buffers in each direction.
+/// The size of a connection's buffer in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Starts the listener, if one is configured. `grpc` is the router of the API port, admission included.

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A closing connection discards input until none has come for this long, and for `LINGER_MAX` at most.
+/// A closing connection discards input until none has arrived for this long, but at most for `LINGER_MAX`.
 const LINGER_QUIET: Duration = Duration::from_millis(250);
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
@@ -18,7 +18,7 @@ pub(super) struct Socket {
     write_timeout: Duration,
     /// Set while a write waits.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// Set once the write side is closed: when to stop waiting for input, and the latest time for that.
+    /// Set once the write side is closed: the timer for `LINGER_QUIET`, and the deadline for `LINGER_MAX`.
     lingering: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 

@@ -22,7 +22,7 @@ pub(super) fn server_config(web: &Web, credentials: &Credentials) -> Result<Arc<
     let provider = api.crypto_provider().clone();
     let resolver: Arc<dyn ResolvesServerCert> = match web.has_own_certificate() {
         true => Arc::new(OperatorCertificate::open(web, provider.clone())?),
-        // It follows the node's renewals.
+        // Share the API's resolver, so that renewals of the node's certificate apply here too.
         false => api.cert_resolver.clone(),
     };
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -33,11 +33,11 @@ pub(super) fn server_config(web: &Web, credentials: &Credentials) -> Result<Arc<
     Ok(Arc::new(config))
 }
 
-/// A certificate in files that something else renews.
+/// The operator's certificate, in files that an external tool renews.
 #[derive(Debug)]
 struct OperatorCertificate {
     files: CertificateFiles,
-    /// The last usable certificate, and the files' times when they were last read.
+    /// The last usable certificate, and the files' modification times when they were last read.
     loaded: Mutex<(Arc<CertifiedKey>, [Option<SystemTime>; 2])>,
 }
 

@@ -61,7 +61,7 @@ fn password(authority: &Authority, tenant: &TenantId, slot: Slot) -> Result<Seal
     sealed.map_err(|error| status::internal("encrypting a credential", &error))
 }
 
-/// A token that pins this cluster's root.
+/// Generates a join token that pins this cluster's root certificate.
 pub(super) fn join_token(state: &State) -> Result<JoinToken, Status> {
     let pin = token::pin_of(&state.cluster.root_ca_pem);
     let token = pin.and_then(JoinToken::mint);

@@ -16,7 +16,7 @@ use crate::policy::Denied;
 /// The retry delay suggested while there is no leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// The most groups whose obstacle a message names.
+/// The most groups that a no-capacity message lists.
 const GROUPS_NAMED_MAX: usize = 5;
 
 /// Marks an error as based on a possibly stale State, as `Freshness.stale` marks a response.
@@ -57,8 +57,8 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
-/// Reports a repeated create as such. The state machine names the first taken claim, which is usually a domain of the
-/// very tenant that exists already.
+/// Reports "tenant already exists" for a repeated create. The state machine names only the first taken claim, which is
+/// usually a domain of that same tenant.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
     if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
@@ -91,7 +91,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
     })
 }
 
-/// Why no group of a region takes a new database, group by group, and what to do about it.
+/// Explains for each group of a region why it cannot take a new database, and what to do about it.
 fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let class_name = class.as_str();
     // The refusal may be the stored response to an earlier attempt.
@@ -116,7 +116,7 @@ fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     )
 }
 
-/// No such tenant, or none that the caller may see: one answer for both.
+/// The error for a tenant that does not exist, or that the caller may not see. The two must look the same.
 pub(super) fn no_tenant(text: &str) -> Status {
     convert::refusal(&Refusal::TenantNotFound(text.to_owned()))
 }

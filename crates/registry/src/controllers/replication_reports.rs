@@ -109,7 +109,7 @@ impl ReplicationTracker {
         })?
     }
 
-    /// A version number that changes whenever the group's `Admission` changes.
+    /// A version number that changes whenever the list of tenants that may connect to the group changes.
     pub fn admission_version(&self, state: &State, group: &Group) -> u64 {
         self.admissions.lock().version(state, group)
     }

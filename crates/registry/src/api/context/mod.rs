@@ -48,16 +48,16 @@ use reeve_consensus::{Committed, PublishedState, ReadConsistency, ReadView, Remo
 const FRESH_MAX: Duration = Duration::from_secs(10);
 /// Timeout of the one linearizable read that a node makes when it does not know a certificate's principal yet.
 const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a command is evaluated and proposed if the policies keep changing meanwhile.
+/// The most attempts to evaluate and propose a command while the policies keep changing.
 const POLICY_ATTEMPTS: usize = 3;
 /// The retry delay suggested while the archive repairs itself.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
 ///
-/// The compiler proves several times for each handler that its future is `Send`, by visiting every type that it holds. A
-/// trait object ends that search. So the fields are behind one, and the most used methods return boxed futures. Those
-/// proofs are the largest part of this crate's compile time.
+/// For each handler, the compiler proves several times that its future is `Send`, by visiting every type that it holds.
+/// Those proofs are the largest part of this crate's compile time. A trait object stops the search, so the fields are
+/// behind one, and the most used methods return boxed futures.
 #[derive(Clone)]
 pub(super) struct HandlerContext(Arc<dyn Borrow<Shared> + Send + Sync>);
 
@@ -129,7 +129,7 @@ pub(super) struct LivenessView {
 }
 
 impl LivenessView {
-    /// An operation with what it waits for.
+    /// Converts an operation to its wire form, and adds what it is waiting for.
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
         let decision = decide_next(&self.state, operation, &self.liveness, self.now);
         let is_silent = matches!(decision, Some(OperationDecision::Wait(WaitReason::AgentSilent { .. })));
@@ -263,20 +263,20 @@ impl HandlerContext {
         StateRead { state, staleness, freshness }
     }
 
-    /// Returns when this node has the revision.
+    /// Waits until this node has applied the revision.
     pub(super) async fn reach(&self, revision: Revision) {
         self.node.consensus.wait_for_revision(revision).await;
     }
 
-    /// Returns when this node's State is newer than this.
+    /// Waits until this node's State is newer than `revision`.
     pub(super) async fn newer_than(&self, revision: Revision) {
         self.reach(revision.next()).await;
     }
 
     /// Builds the request's idempotency key.
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
-        // Log time stands still without writes. Use the wall clock too, so that an id that the next write would expire
-        // counts as expired.
+        // The log's clock advances only with writes. Use the wall clock too, so that an id counts as expired if the
+        // next write would expire it.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
         idempotency::key(call.rpc, wire, now)
@@ -337,8 +337,8 @@ impl HandlerContext {
         removal_permit.map_err(unavailable)
     }
 
-    /// Like `propose`, but with `validate_only` it returns any foreseeable refusal, or the result on a private copy of
-    /// State.
+    /// Like `propose`. With `validate_only`, it applies the command to a private copy of the State instead, and returns
+    /// that result or refusal.
     pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
@@ -358,7 +358,7 @@ impl HandlerContext {
         Ok(ProposalOutcome { answer, revision: applied.revision, state: StateView(Arc::new(published)) })
     }
 
-    /// The current liveness of agents, from the leader's memory, whichever node this is.
+    /// The current liveness of agents. A follower gets it from the leader.
     pub(super) fn liveness(&self) -> BoxFuture<'_, LivenessView> {
         Box::pin(async move {
             let liveness = self.node.liveness.read().await;
@@ -400,7 +400,7 @@ impl HandlerContext {
         })
     }
 
-    /// The hash of a State that is no older than this one, and that State.
+    /// Hashes a State that is at least as new as `state`. Returns that State and its hash.
     pub(super) async fn hash(
         &self,
         state: &StateView,

@@ -25,7 +25,7 @@ impl OperationSortKey {
         OperationSortKey(Reverse(operation.created), operation.id.clone())
     }
 
-    /// Reads what `Display` wrote.
+    /// Parses the format that `Display` writes.
     pub(crate) fn parse(text: &str) -> Result<OperationSortKey, &'static str> {
         let key = text.split_once('/').and_then(|(created, id)| {
             let created = u64::MAX - created.parse::<u64>().ok()?;

@@ -5,6 +5,8 @@
 //! ```
 //! Without batching, the first read would start its own round and the others would wait for a second one. No read joins
 //! after the request is sent: the result could miss a write acknowledged before that read arrived.
+//!
+//! The read that opens a batch is its host, and those that join it are its guests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// A round costs the cluster about as much as this many responses. After a batch this large, the next one stays open
-/// until the runtime's timer ticks (within a millisecond). A lone read does not wait for the timer.
+/// After a batch this large, the next one stays open until the runtime's timer ticks (within a millisecond). A round of
+/// consensus costs about as much as this many responses, so the wait pays off. A lone read does not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 
@@ -74,8 +76,8 @@ impl<T> Clone for ReadBatcher<T> {
 }
 
 impl<T: Clone> ReadBatcher<T> {
-    /// Returns the result of a request that this call or another sent after this call began. `ask` must be lazy and
-    /// finish by the deadline. If the host fails or is dropped, each guest runs its own `ask`.
+    /// Returns the result of `ask`, or of another call's `ask` that started after this call began. `ask` must be lazy
+    /// and finish by the deadline. If the host fails or is dropped, each guest runs its own `ask`.
     pub(crate) async fn answer<E>(
         &self,
         deadline: Instant,
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_come_together_ask_once_but_for_who_has_less_time() {
+    async fn concurrent_reads_share_one_request_unless_their_deadline_is_earlier() {
         let (together, ask_count, deadline) =
             (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
         for round in 1..=3 {
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_after_the_question_does_not_get_its_answer() {
+    async fn a_read_that_arrives_after_the_request_does_not_share_its_result() {
         let (together, deadline) = (ReadBatcher::default(), Instant::now() + MINUTE);
         let (asks, started) = oneshot::channel();
         let (answer, answered) = oneshot::channel();
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn guests_of_a_host_that_fails_or_leaves_ask_for_themselves() {
+    async fn guests_send_their_own_requests_if_the_host_fails_or_is_dropped() {
         let (together, calls, deadline) =
             (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
         let fails = together.answer(deadline, async { Err(()) });

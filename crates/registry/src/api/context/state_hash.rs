@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn who_asks_while_one_is_under_way_shares_the_next_one_however_state_changes() {
+    async fn requests_during_a_computation_share_the_next_one() {
         const ASKERS: u64 = 20;
         let (hashes, begins, go) = slow();
         let now = Arc::new(AtomicU64::new(0));
@@ -123,11 +123,11 @@ mod tests {
             assert_eq!(known.of.applied_index, ASKERS);
             assert_eq!(known.hash, after(ASKERS).state.hash());
         }
-        assert!(begins.try_recv().is_err(), "two are enough for all of them");
+        assert!(begins.try_recv().is_err(), "two computations serve all requests");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn one_who_asks_and_leaves_does_not_begin_a_second_one() {
+    async fn a_dropped_request_does_not_let_two_computations_run_at_once() {
         let (hashes, begins, go) = slow();
         for changes in 1..=3 {
             let hashes = hashes.clone();
@@ -142,7 +142,7 @@ mod tests {
         let last = tokio::spawn(async move { hashes.of(&after(4), || after(4)).await.unwrap() });
         // The test expects that no second computation starts, so it can only wait for a timeout.
         let second = tokio::task::block_in_place(|| begins.recv_timeout(Duration::from_millis(300)));
-        assert!(second.is_err(), "one is under way");
+        assert!(second.is_err(), "the first computation is still running");
         go.send(()).unwrap();
         assert_eq!(tokio::task::block_in_place(|| begins.recv()), Ok(4));
         go.send(()).unwrap();

@@ -107,7 +107,10 @@ mod tests {
     async fn calls_that_end_together_are_answered_together() {
         assert_eq!(sent_together(Some(WakerRelay::begin())).await, [CALLS]);
         let without_relay = sent_together(None).await;
-        assert!(without_relay.len() > CALLS / 2, "the runtime needs no relay any more: {without_relay:?}");
+        assert!(
+            without_relay.len() > CALLS / 2,
+            "the runtime now batches wake-ups itself, so the relay is obsolete: {without_relay:?}"
+        );
     }
 
     #[tokio::test]

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_lose_port_and_brackets() {
+    fn ports_and_brackets_are_stripped_from_hosts() {
         let node =
             |hosts: &[&str]| Usage::Node { hosts: hosts.iter().map(|host| (*host).to_owned()).collect() };
         assert_eq!(Usage::node_at(["n1.example:7400", "[::1]:7401"]), node(&["n1.example", "::1"]));

@@ -38,8 +38,8 @@ pub(crate) struct Enrollment {
 }
 
 impl PresentedToken {
-    /// Parses a token. `request_parts` is what a retry repeats: a different CSR is a different attempt. A malformed
-    /// token gets the same error as one that was never created.
+    /// Parses a token. A retry must repeat `request_parts`, so a different CSR counts as a different attempt. A
+    /// malformed token gets the same error as an unknown one.
     pub(crate) fn parse(
         id: &str,
         secret: &str,
@@ -79,9 +79,11 @@ impl PresentedToken {
     }
 }
 
-/// Registers the token that a rejoining node generated, if the node presents the certificate of its former id, and
-/// returns that id. If that id has no rights it was removed: then the token is already registered, or an admin must
-/// create one.
+/// Registers the token that a rejoining node generated, if the node presents the certificate of its former id. Returns
+/// that id.
+///
+/// If the former id was already removed, nothing is registered. Either an earlier attempt has registered the token, or
+/// an admin must create one.
 pub(crate) async fn vouch(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_cannot_be_one_is_invalid_and_no_more_is_said() {
+    fn a_malformed_token_gets_only_the_generic_invalid_token_error() {
         let good = token::JoinToken::mint([7; 32]).unwrap();
         let secret = good.secret_text();
         let reason = |id: &str, secret: &str| {
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn another_request_is_another_try() {
+    fn a_different_request_counts_as_a_different_attempt() {
         let good = token::JoinToken::mint([7; 32]).unwrap();
         let hash = |request_parts: &[&[u8]]| {
             PresentedToken::parse(good.id(), &good.secret_text(), request_parts, JoinKind::Agent)

@@ -3,7 +3,7 @@
 //! ```text
 //! network ─► LimitedBody: declared too long? ─► bytes within the limit? ─► in time? ─► tonic ─► handler
 //! ```
-//! A request's bytes are released once it is answered. In a stream, each message's are released once it is complete.
+//! A request's bytes are released when it is answered. In a stream, a message's bytes are released when it is complete.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_held_until_it_is_whole_however_it_is_cut() {
+    fn a_message_counts_until_it_is_complete_for_any_chunk_size() {
         let sent = [message(3), message(0), message(300)].concat();
         for size in 1..sent.len() {
             let (mut messages, mut seen) = (MessageFraming::default(), 0);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_too_long_is_known_by_its_head() {
+    fn an_oversized_message_is_detected_from_its_length_prefix() {
         let head = &message(301)[..HEAD_BYTES];
         assert!(!MessageFraming::default().take(head, 300));
         let mut messages = MessageFraming::default();

@@ -4,7 +4,7 @@
 //! call ─► which kind? ─► a permit for its principal ─► handler ─► response ─► last byte sent: permit released
 //!            └ a call: its bytes are counted as they come in       full ─► RESOURCE_EXHAUSTED, and a retry delay
 //! ```
-//! So a caller never has more unsent responses than permits. Large ones also count against a byte limit (`response`).
+//! A caller therefore never has more unsent responses than permits. Large responses also count against a byte limit.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,11 +26,11 @@ use super::body::{BodyLimits, BytesPermit};
 use super::response::{ResponseLimits, SMALL_BYTES_MAX, tie};
 use crate::config::Limits;
 
-/// The retry delay for calls. They end soon, so a permit is free soon.
+/// The suggested retry delay for calls. It is short, because calls end quickly and free their permits.
 pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// The retry delay for streams and connections, which are long-lived.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
-/// An agent has one report and one request for its admission under way, and perhaps some that it gave up on.
+/// Allows for an agent's one replication report and one `GetAdmission` call, plus calls that it has abandoned.
 const REPLICATION_CALLS_PER_AGENT: usize = 16;
 /// The largest schema push, or request with masking rules.
 const PUSH_BYTES: PermitLimit = PermitLimit {
@@ -262,7 +262,7 @@ impl ConcurrencyLimiter {
             | CallKind::Renewal
             | CallKind::Replication
             | CallKind::Stream => Some(self.timeout),
-            // A session bounds the time between two messages itself; reflection waits for the next question.
+            // A session has its own timeout between messages. A reflection stream may stay idle between requests.
             CallKind::Reflection | CallKind::Session => None,
         };
         BodyLimits { message, timeout, weight }
@@ -301,7 +301,7 @@ impl CallPermit {
         request.map(|body| terms.hold(body))
     }
 
-    /// Keeps only the concurrency permit, until the response's last byte is sent or the caller disconnects.
+    /// Releases the request's bytes, but holds the call's permit until the response is sent or the caller disconnects.
     pub(crate) fn hold(self, response: Response) -> Response {
         // An error response has only headers.
         if response.body().is_end_stream() {
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_listing_may_be_large_and_resolving_one_is_not() {
+    fn every_listing_counts_as_a_large_response_but_resolve_does_not() {
         let is_page = |rpc: Rpc| CallKind::of(rpc) == CallKind::Page;
         for &rpc in Rpc::ALL {
             let large = [

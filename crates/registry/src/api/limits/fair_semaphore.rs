@@ -40,7 +40,7 @@ impl FairSemaphore {
         if let Some(line) = lines.get(who).and_then(Weak::upgrade) {
             return line;
         }
-        // Drop unused queues. New ones are rare enough to scan them all.
+        // Drop unused queues. A queue is rarely created, so scanning all of them here is cheap.
         lines.retain(|_, line| line.strong_count() > 0);
         let line = Arc::new(Semaphore::new(self.each));
         lines.insert(who.clone(), Arc::downgrade(&line));
@@ -57,7 +57,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn one_principal_has_its_share_however_many_of_it_wait() {
+    async fn a_principal_gets_only_its_share_however_many_calls_it_queues() {
         let semaphore = FairSemaphore::new(3, 2);
         let [greedy, other, third]: [Arc<str>; 3] = ["greedy", "other", "third"].map(Into::into);
         let _first = semaphore.take(&greedy).await.unwrap();
@@ -71,11 +71,11 @@ mod tests {
         assert!(futures::poll!(waiting[0].as_mut()).is_pending());
         drop(second);
         let next = futures::poll!(waiting[0].as_mut());
-        assert!(next.is_ready(), "its own line moves in order");
+        assert!(next.is_ready(), "the principal's queue is served in order");
         assert!(futures::poll!(waiting[1].as_mut()).is_pending());
         drop((waiting, others, next));
         let _third = semaphore.take(&third).await.unwrap();
         let known = semaphore.lines.lock().len();
-        assert_eq!(known, 2, "who has no turn and waits for none is forgotten");
+        assert_eq!(known, 2, "an idle principal's queue is dropped");
     }
 }

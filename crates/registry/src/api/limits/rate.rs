@@ -16,7 +16,7 @@ use crate::config::{Rate, Rates};
 
 /// The most buckets per class. Idle ones are evicted; if none is idle, new callers must wait.
 const KEYS_MAX: usize = 100_000;
-/// Calls between two counts of the buckets.
+/// The number of calls between two checks of the number of buckets.
 const COUNT_EVERY: u64 = 1_024;
 
 /// The class under which a rejection by a limit is counted.
@@ -24,7 +24,7 @@ const COUNT_EVERY: u64 = 1_024;
 pub(crate) enum LimitClass {
     Read,
     Write,
-    /// Passwords and rights.
+    /// Calls that read credentials or manage access.
     Secret,
     Join,
     /// Health checks and reflection.
@@ -123,7 +123,7 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
         }
     }
 
-    /// Forgets idle buckets when there are too many. Counting locks them all, so it is done now and then.
+    /// Evicts idle buckets when there are too many. Counting them takes every lock, so it is done rarely.
     fn bound(&self) -> Result<(), Status> {
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
         if !calls.is_multiple_of(COUNT_EVERY) || self.buckets.len() <= KEYS_MAX {

@@ -22,8 +22,8 @@ use tonic::Status;
 
 use super::concurrency::{CALL_PAUSE, refuse};
 
-/// A response up to this size is limited only by its call's permit. A possibly large one reserves this much until its
-/// size is known.
+/// A response up to this size is limited only by its call's permit. A response that may be large reserves this many
+/// bytes until its size is known.
 pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The bytes reserved for a large response, and the connection that carries it.
@@ -52,12 +52,12 @@ impl ResponseLimits {
         self.line = peer.map(|peer| peer.line.clone());
     }
 
-    /// Ties the call's permit to the response's bytes, and counts them once their size is known.
+    /// Ties the call's permit to the response's bytes, and counts the bytes once the size is known.
     pub(crate) fn count(self, body: Body, call_permit: KeyedPermit<Arc<str>>) -> Body {
         Body::new(CountedBody { body, answer: Some((self, call_permit)) })
     }
 
-    /// Returns the same bytes, which hold the permits until the last of them is dropped.
+    /// Wraps the bytes so that they hold the permits until the last of them is dropped.
     fn carry(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
@@ -75,8 +75,8 @@ impl ResponseLimits {
     }
 }
 
-/// Closes a connection that reads a response too slowly or not at all, and ends with the connection. There is one task
-/// per connection: a task per response would cost more than many responses do.
+/// Closes a connection that reads a response too slowly or not at all. The task ends with the connection. There is one
+/// per connection, because spawning a task often costs more than sending a response.
 async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) {
     loop {
         tokio::time::sleep(timeout).await;

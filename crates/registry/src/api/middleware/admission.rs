@@ -38,7 +38,7 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 const DEADLINE_MAX: Duration = Duration::from_secs(30);
 /// The longest deadline for calls that wait on purpose.
 const WAIT_MAX: Duration = Duration::from_secs(65);
-/// How long an injected fault blocks a thread. A few such calls take longer than followers wait for a heartbeat.
+/// How long an injected fault blocks a thread. A few such calls together exceed the Raft election timeout.
 const HEAVY: Duration = Duration::from_millis(50);
 /// The header that carries a status's error details.
 const DETAILS: &str = "grpc-status-details-bin";
@@ -53,7 +53,7 @@ pub(crate) struct AdmittedCall {
     pub deadline: Instant,
     /// Ties the audit record to the caller's trace; empty without one.
     pub trace_id: String,
-    /// From the metadata of a change, for its audit record and its approver.
+    /// The reason in a change's metadata, for its audit record and its approver.
     pub reason: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
@@ -122,7 +122,7 @@ pub(crate) async fn admission_middleware(
     response
 }
 
-/// Records a refused call. One that waits for approval has a record already.
+/// Writes the audit record of a refused call. A call that waits for approval already has one.
 fn audit(ctx: &HandlerContext, rpc: Rpc, caller: &str, address: std::net::SocketAddr, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers) else {
         return;
@@ -240,7 +240,7 @@ async fn admit(
     if call.caller.spiffe().is_none() {
         return Err(Denied::NoIdentity.into());
     }
-    // A rate that is set too low must not stop primaries.
+    // Exempt agents' replication calls, so that a rate limit set too low cannot make primaries lose their leases.
     if kind != CallKind::Replication || call.caller.agent().is_none() {
         ctx.counted(class, ctx.rate_limits.check_principal(call.caller.id(), action))?;
     }
@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_are_the_callers_within_bounds() {
+    fn the_callers_timeout_applies_up_to_a_maximum() {
         let ask = |text: &str| {
             let headers = HeaderMap::from_iter([(
                 axum::http::HeaderName::from_static("grpc-timeout"),

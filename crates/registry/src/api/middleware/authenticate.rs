@@ -25,12 +25,13 @@ use reeve_consensus::ReadConsistency;
 
 /// An API token is this prefix, its name, '_' and its secret.
 pub(crate) const TOKEN_PREFIX: &str = "rvt_";
-/// How long a node without a leader waits for one, to ask it about an unknown secret. A slow leader gets the call's own time.
+/// How long a node without a leader waits for one, to look up an unknown secret. If there is a leader, the call's own
+/// deadline applies.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Completes the caller from this node's State, which needs no quorum. Enrolled certificates pass unchanged.
+/// Identifies the caller from this node's State, which needs no quorum. Enrolled certificates pass unchanged.
 pub(super) async fn authenticate(
     ctx: &HandlerContext,
     mut call: AdmittedCall,
@@ -45,7 +46,7 @@ pub(super) async fn authenticate(
         // Only failures count against the address, so guessing cannot lock out a valid credential.
         let address = network(call.caller.address.ip());
         ctx.counted(LimitClass::Join, ctx.rate_limits.check_address(address))?;
-        // Another node may have created it a moment ago.
+        // Catch up, because the credential may have just been created through another node.
         let mut brief = call.clone();
         if ctx.node.consensus.leadership().borrow().leader.is_none() {
             brief.deadline = call.deadline.min(Instant::now() + ELECTION_WAIT);
@@ -58,7 +59,7 @@ pub(super) async fn authenticate(
     Ok(call)
 }
 
-/// Finds whose secret this is. A revoked or expired token is found too, so that its refusal can name it.
+/// Finds the owner of a credential. It also finds a revoked or expired token, so that the refusal can name the token.
 fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Caller> {
     let (principal, secret_hash, at) = match credential {
         Credential::Token(text) => {
@@ -90,7 +91,7 @@ fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Cal
     }))
 }
 
-/// Whether this node knows the caller's session, and that it has expired or was revoked.
+/// Whether this node knows that the caller's session has expired or was revoked.
 fn has_ended(state: &State, peer: &Caller, credential: &Credential) -> bool {
     let hash = match credential {
         Credential::Token(_) => None,
@@ -110,8 +111,8 @@ fn check_not_idle(ctx: &HandlerContext, caller: &Caller) -> Result<(), Denied> {
     }
 }
 
-/// Runs a call that stays open until its token or session ends. Handlers check only when they have something to send, and
-/// an expiry causes no event.
+/// Runs a streaming call, and ends it when its token or session ends. Handlers check that only when they
+/// have something to send, and an expiry causes no event.
 pub(super) async fn while_valid(
     ctx: &HandlerContext,
     caller: Caller,

@@ -13,8 +13,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::api::status;
 
-/// Whether the call waits for events. Other calls run to completion at shutdown. An audit log tail can be either kind,
-/// so it checks for shutdown itself.
+/// Whether the call waits for events, and so must be ended at shutdown. Other calls run to completion. An audit log
+/// tail can be either kind, so it checks for shutdown itself.
 pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
     matches!(
         rpc,
@@ -22,7 +22,7 @@ pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
     )
 }
 
-/// Runs such a call until this node is about to stop.
+/// Runs an open-ended call until this node begins to shut down.
 pub(crate) async fn attend(run: impl Future<Output = Response>, shutdown: &CancellationToken) -> Response {
     tokio::select! {
         biased;

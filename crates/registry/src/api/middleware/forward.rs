@@ -44,8 +44,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl HandlerContext {
-    /// Runs a call on the leader, following leader changes until the deadline, so it may run twice. After a leader
-    /// change, `is_done` decides whether the new leader is itself the requested result.
+    /// Runs a call on the leader, and retries after leader changes until the deadline, so the call may run twice. After
+    /// a change, `is_done` gets the new leader's id, and returns true if that change was what the call requested.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_newer_node_was_asked_is_not_carried_out_in_part() {
+    fn a_forwarded_call_with_an_unknown_field_is_refused() {
         let rpc = Rpc::ClusterRemoveNode;
         let wire = v1::RemoveNodeRequest { node_id: 2, ..Default::default() };
         let forwarded = |message: Vec<u8>| ForwardedCall {
@@ -305,7 +305,7 @@ mod tests {
         };
         let known = wire.encode_to_vec();
         assert_eq!(read::<v1::RemoveNodeRequest>(rpc, &forwarded(known.clone())).unwrap(), wire);
-        // Field 77, a flag that is set.
+        // Append the unknown field 77, with the value true.
         let more = [known, vec![0xe8, 0x04, 1]].concat();
         let refused = read::<v1::RemoveNodeRequest>(rpc, &forwarded(more)).unwrap_err();
         assert_eq!(error::info(&refused).reason, Reason::UnknownField);

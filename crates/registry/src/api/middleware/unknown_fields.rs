@@ -22,8 +22,8 @@ use crate::api::request::descriptors;
 
 /// prost's recursion limit. The decoder rejects messages that are nested deeper.
 const DEPTH_MAX: usize = 100;
-/// The messages in a request with this field are not checked. The client may have read them from a newer node, and the
-/// mask selects the fields that apply.
+/// If a request has this field, its nested messages are not checked. The client may have read them from a newer node,
+/// and the mask selects the fields that apply.
 const MASK: &str = "update_mask";
 
 /// Buffers a write request, and returns it if this node knows all its fields.
@@ -109,9 +109,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_is_what_stands_behind_its_length() {
+    fn the_message_is_the_bytes_after_the_length_prefix() {
         assert_eq!(message(&[0, 0, 0, 0, 2, 7, 8]), Some(&[7, 8][..]));
-        assert_eq!(message(&[0, 0, 0, 0, 1, 7, 8]), Some(&[7][..]), "more behind it hides nothing");
+        assert_eq!(message(&[0, 0, 0, 0, 1, 7, 8]), Some(&[7][..]), "trailing bytes do not skip the check");
         for odd in [&[0, 0, 0, 0, 3, 7, 8][..], &[1, 0, 0, 0, 2, 7, 8], &[0, 0, 0, 0], &[]] {
             assert_eq!(message(odd), None, "{odd:?}");
         }
@@ -152,7 +152,7 @@ mod tests {
             (field(13, &unknown), Some("turn.77")),
             (field(6, &unknown), Some("claims[2].77")),
             (settings, Some("settings.fields[0].value.77")),
-            // A text may hold anything.
+            // The contents of a string field are not scanned.
             (field(3, &unknown), None),
         ] {
             let bytes = [create(), more].concat();
@@ -174,7 +174,7 @@ mod tests {
         for bytes in [&[0xff; 16][..], &[0x0a], &[0x0a, 0x7f, 1], &[0x52, 0xff, 0xff, 0x7f]] {
             assert_eq!(first_unknown(rpc, bytes), None, "{bytes:?}");
         }
-        // Settings in settings in settings.
+        // Deeply nested settings.
         let nested = |levels| {
             let inside = |inner: Vec<u8>, _| field(1, &field(2, &field(5, &inner)));
             field(10, &(0..levels).fold(field(77, b"x"), inside))

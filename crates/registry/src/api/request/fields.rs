@@ -5,7 +5,7 @@ use reeve_domain::digest::{self, Hash};
 use reeve_proto::Rpc;
 use serde_json::Value;
 
-/// These differ when a request is repeated.
+/// The fields that are ignored, because they may differ when a request is repeated.
 const VOLATILE: [&str; 3] = ["request_id", "validate_only", "etag"];
 const SECRETS: [&str; 9] = [
     "bearer_token",
@@ -18,7 +18,7 @@ const SECRETS: [&str; 9] = [
     "other_secret_keys",
     "proof",
 ];
-/// Maps, whose keys are the caller's and may look like the fields above.
+/// The map fields. The caller chooses their keys, so a key must not be mistaken for one of the field names above.
 const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
 const SHOWN_BYTES_MAX: usize = 8 << 10;
 
@@ -63,7 +63,7 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
         *url = sink.map_or_else(|_| "***".to_owned(), |sink| sink.shown).into();
     }
     let mut shown = value.to_string();
-    // A policy has a limit of its own, and its approver must read all of it.
+    // Never truncate a policy: it has its own size limit, and its approver must read all of it.
     if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {
         let end = (0..=SHOWN_BYTES_MAX).rev().find(|at| shown.is_char_boundary(*at)).unwrap_or(0);
         shown = format!("{} ... ({} more bytes are not shown)", &shown[..end], shown.len() - end);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_content_counts() {
+    fn the_hash_ignores_volatile_fields() {
         let first = update("r1", "e1", &[("token", "1"), ("etag", "2"), ("a", "3")]);
         assert_eq!(first.shown, r#"{"tenant":{"labels":{"a":"3","etag":"2","token":"1"}}}"#);
         assert_eq!(first.hash, update("r2", "e2", &[("a", "3"), ("etag", "2"), ("token", "1")]).hash);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_counts_but_is_not_shown() {
+    fn a_secret_is_hashed_but_not_shown() {
         let enroll = |secret: &str| {
             let request = v1::EnrollRequest { token_secret: secret.into(), ..Default::default() };
             of(Rpc::AccessEnroll, &request.encode_to_vec()).unwrap()

@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_labels_does_not_count_and_everything_else_does() {
+    fn the_hash_covers_the_content_but_not_the_order_of_labels() {
         let key = |r: &v1::CreateTenantRequest| key(Rpc::TenantCreateTenant, r, NOW).unwrap().hash;
         let labels = [("a", "1"), ("b", "2"), ("c", "3"), ("d", "4"), ("e", "5")];
         let backwards: Vec<_> = labels.iter().rev().copied().collect();
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_had_been_read_before_does_not_count() {
+    fn the_hash_ignores_the_etag() {
         let suspend = |etag: &str| v1::SuspendTenantRequest {
             request_id: "r1".into(),
             tenant: "t".into(),
@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_without_a_request_id_is_refused_by_name() {
+    fn a_missing_request_id_is_reported_as_a_bad_field() {
         let mut nameless = request(&[]);
         nameless.request_id.clear();
         assert_eq!(key(Rpc::TenantCreateTenant, &nameless, NOW).unwrap_err().field, "request_id");
     }
 
     #[test]
-    fn an_id_whose_answer_may_be_forgotten_is_refused_where_it_says_so() {
+    fn an_id_whose_timestamp_is_too_old_is_refused() {
         let check_id = |id: String| {
             let request = v1::CreateTenantRequest { request_id: id, ..request(&[]) };
             key(Rpc::TenantCreateTenant, &request, NOW)
@@ -122,7 +122,7 @@ mod tests {
         for old in [made(AGE_MAX_MS + 1), made(NOW.0)] {
             let refused = check_id(old.to_string()).unwrap_err();
             assert_eq!(refused.field, "request_id");
-            assert!(check_id(old.simple().to_string().to_uppercase()).is_err(), "however it is written");
+            assert!(check_id(old.simple().to_string().to_uppercase()).is_err(), "in any UUID spelling");
         }
         // Ids slightly ahead of this clock, and ids without a timestamp, are accepted.
         let ahead = uuid::Timestamp::from_unix(uuid::NoContext, NOW.0 / 1_000 + 3_600, 0);

@@ -1,7 +1,7 @@
 //! Splits a listing into pages, and encodes the opaque token that continues it.
 //!
-//! A token carries the last key shown and a checksum over that key and the query, so that it is refused
-//! under another query. It grants nothing: the next page is cut from what its caller may see.
+//! A token holds the last key shown, and a checksum of that key and the query, so it is refused with any other query.
+//! It grants no access: each page lists only what its caller may see.
 
 use std::ops::Bound;
 
@@ -20,13 +20,13 @@ const BINDING_BYTES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     pub size: usize,
-    /// The last key of the page before; none at the beginning.
+    /// The last key of the previous page. `None` for the first page.
     pub after: Option<String>,
     query: String,
 }
 
 impl Page {
-    /// Reads size and token. `query` is everything that decides which entries are listed.
+    /// Parses the page size and token. `query` must include everything that decides which entries are listed.
     pub(crate) fn parse(size: u32, token: &str, query: String) -> Result<Page, BadField> {
         let size = match size {
             0 => SIZE_DEFAULT,
@@ -46,7 +46,7 @@ impl Page {
         seal(key, &self.query)
     }
 
-    /// Cuts the page out of entries that come in key order, and says where the next one begins.
+    /// Takes one page from entries that are in key order. Also returns the next page's token.
     pub(crate) fn cut<T>(
         &self,
         entries: impl Iterator<Item = T>,
@@ -169,7 +169,7 @@ mod tests {
         for after in [0, ALL / 2, ALL - 11] {
             let (shown, compared) = page_after(Some(after));
             assert_eq!(shown, Vec::from_iter(after + 1..after + 11));
-            assert!(compared < 200, "{compared} looks behind {after}");
+            assert!(compared < 200, "{compared} comparisons to seek past {after}");
         }
         assert_eq!(page_after(Some(ALL)).0, Vec::<u32>::new());
     }

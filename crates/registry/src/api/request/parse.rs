@@ -64,7 +64,7 @@ pub(crate) fn sha256(field: &str, bytes: &[u8]) -> Result<Option<Hash>, BadField
     given.transpose().map_err(|_| BadField::new(field, why))
 }
 
-/// A login's letter; empty is the active one.
+/// Parses a login slot's letter. Empty means the active login.
 pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
     match text {
         "" => Ok(None),
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_field_that_is_wrong_is_named() {
+    fn an_error_names_the_invalid_field() {
         assert_eq!(name("group", "Nope!").unwrap_err().field, "group");
         assert_eq!(name_or_none("region", ""), Ok(None));
         assert_eq!(tenant_id("t_1").unwrap_err().field, "tenant_id");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_bounded() {
+    fn durations_are_bounded() {
         let second = Duration::from_secs(1);
         let ask = |wire: Option<prost_types::Duration>| length("ttl", wire.as_ref(), second, 10 * second);
         let wire = |seconds| prost_types::Duration { seconds, nanos: 0 };

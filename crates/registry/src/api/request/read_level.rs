@@ -15,7 +15,7 @@ pub(crate) use reeve_consensus::ReadConsistency;
 
 /// The default staleness bound for reads that are also served without a quorum.
 pub(crate) const BOUND_DEFAULT: Duration = Duration::from_secs(10);
-/// How long such reads are still served, marked stale, without contact with a quorum.
+/// How long a node without contact with a quorum still serves those reads, marked as stale.
 const STALE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The largest useful staleness bound.
@@ -42,8 +42,8 @@ pub(crate) fn level(
     })
 }
 
-/// After `STALE_MAX`, or if this node never reached a quorum, serves only reads at STALE or for a revision that this
-/// node has. Both are marked stale.
+/// Refuses a stale read after `STALE_MAX`, or if this node never reached a quorum. Reads at level `Stale` or `AtLeast`
+/// are still served, marked as stale.
 pub(crate) fn check_staleness(reading: &StateRead, level: ReadConsistency) -> Result<(), Status> {
     let within = reading.staleness.is_some_and(|staleness| staleness <= STALE_MAX);
     let takes_any = matches!(level, ReadConsistency::Stale | ReadConsistency::AtLeast(_));
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_read_and_bounds_are_bounded() {
+    fn levels_are_parsed_and_the_staleness_bound_is_limited() {
         let wire = |level| v1::ReadLevel { level: Some(level) };
         let bounded = |seconds| wire(Wire::Bounded(prost_types::Duration { seconds, nanos: 0 }));
         let ask = |wire: &v1::ReadLevel| level(Some(wire), ReadConsistency::Linearizable);

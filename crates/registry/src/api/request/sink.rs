@@ -1,4 +1,5 @@
-//! Parses a sink's URL and credentials, and separates what may be shown from what may be secret. No error quotes either.
+//! Parses a sink's URL and credentials, and separates what may be shown from what may be secret. Errors never quote
+//! the URL or the credentials.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,17 +8,17 @@ use reeve_domain::stream::allowed_hosts::{Destination, URL_BYTES_MAX};
 use reeve_proto::v1;
 use reeve_storage::sink_tls;
 
-/// Of each credential, without the text around it in its file.
+/// The maximum size of one credential, excluding any other text in its file.
 const CREDENTIAL_BYTES_MAX: usize = 16 << 10;
-/// Of the file that holds it.
+/// The maximum size of a credential's file.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// A valid sink. It has no `Debug`, since `whole` may hold credentials.
 pub(crate) struct SinkUrl {
     pub whole: String,
-    /// Without user, password and query, and without an HTTP path: services put tokens in all of them.
+    /// The URL without its user, password, query and HTTP path. Services put tokens in all of these.
     pub shown: String,
-    /// Of the first server.
+    /// The host of the first server.
     pub host: String,
     pub is_http: bool,
 }
@@ -30,7 +31,7 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     if !scheme.to_ascii_lowercase().starts_with("http") && credentials.split_once('@').is_some_and(is_list) {
         return Err(bad("give the user once, as in tls://USER:PASSWORD@a:4222,b:4222/subject"));
     }
-    // Parsers would end the host at a "/" or "?" in a password, and take a part of the password for it.
+    // A URL parser would end the host at a "/" or "?" in the password, and mistake part of the password for the host.
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"/?#\\".contains(&byte);
     if !credentials.bytes().all(is_plain) {
         return Err(bad("percent-encode /, ?, # and spaces in a password, and @ in a path"));
@@ -85,7 +86,7 @@ pub(crate) fn credentials(
     Ok(given)
 }
 
-/// Validates credentials, and strips what else their files have.
+/// Validates credentials, and strips any other text from their files.
 pub(crate) fn normalise(field: &str, wire: &v1::SinkCredentials) -> Result<v1::SinkCredentials, BadField> {
     let path = |name: &str| format!("{field}.{name}");
     let (cert, key) = (path("client_cert_pem"), path("client_key_pem"));
@@ -217,7 +218,7 @@ mod tests {
         )
     }
 
-    /// A CA, a certificate, a key, a token and a credentials file.
+    /// Validates `fields`: a CA, a certificate, a key, a token and a credentials file.
     fn check(url: &str, fields: [&str; 5]) -> Result<[String; 5], String> {
         let [ca_pem, client_cert_pem, client_key_pem, bearer_token, nats_credentials] =
             fields.map(str::to_owned);

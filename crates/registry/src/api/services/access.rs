@@ -36,8 +36,8 @@ pub(crate) struct AccessHandler {
 
 #[tonic::async_trait]
 impl AccessService for AccessHandler {
-    /// The request id is not remembered: only the first answer could hold the secret, so a retry makes
-    /// another token and the first one expires unused.
+    /// This call is not idempotent, because the secret is not stored and so cannot be returned again. A retry creates
+    /// another token, and the first one expires unused.
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
@@ -246,7 +246,7 @@ fn order(
     })
 }
 
-/// Refuses a standby's token that could not be redeemed as things are. Redeeming it checks again.
+/// Refuses a standby's token that could not be redeemed in the current State. Redeeming it checks again.
 fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
     let name = order.group.as_ref().unwrap_or(&order.name);
     if order.role == Role::Agent {

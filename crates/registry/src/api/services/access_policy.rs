@@ -27,7 +27,7 @@ use crate::policy::{self, Intent, RoleGrant, names, rules};
 
 const GROUPS_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
-/// An admin who can do one of these alone can avoid every approval.
+/// An admin who may do any of these without approval can bypass every approval.
 const WAYS_AROUND: [&str; 6] = [
     rules::POLICY_APPLY,
     rules::POLICY_REMOVE,
@@ -276,7 +276,7 @@ fn find_principal<'a>(state: &'a State, text: &str) -> Result<&'a Principal, Sta
     }
 }
 
-/// Replaces what the request says to assume.
+/// Overrides the subject's attributes with the hypothetical ones in the request.
 fn assume(subject: &mut Subject, wire: &v1::GetPolicyDecisionRequest) -> Result<(), BadField> {
     if wire.groups.len() > GROUPS_MAX {
         return Err(BadField::new("groups", format!("must name at most {GROUPS_MAX}")));

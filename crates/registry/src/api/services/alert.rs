@@ -116,7 +116,8 @@ impl AlertHandler {
     }
 }
 
-/// An alert is hidden if policies hide every tenant that it can be about. If they hide some, its detail is.
+/// The alert as the caller may see it. `None` if policies hide every tenant that it can be about. If they hide only
+/// some, its details are removed.
 fn shown(
     state: &State,
     call: &AdmittedCall,
@@ -173,7 +174,7 @@ fn may_affect(state: &State, alert: &Alert, shown: &v1::Alert, tenant: &Tenant) 
     is_listed || (is_nearby && !alert.lists_all_tenants(&alert.names(state)))
 }
 
-/// Any alert may name tenants, so alerts need a scope with all tenants.
+/// Authorizes the caller. Any alert may name tenants, so the caller needs fleet scope.
 fn check<'a>(state: &'a State, call: &'a AdmittedCall) -> Result<RoleGrant<'a>, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     if !grant.has_fleet_scope() {

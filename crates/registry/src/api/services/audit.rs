@@ -29,7 +29,7 @@ const QUEUE_MAX: usize = 64;
 /// How often a following stream polls when no event wakes it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FLEET: &str = "fleet";
-/// Stands for all shards.
+/// The shard name that selects all shards.
 const ALL: &str = "*";
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub(crate) struct AuditHandler {
 /// The position and remaining count of one stream.
 struct TailCursor {
     shard: String,
-    /// A sequence number of the shard; for all shards, a revision.
+    /// The next sequence number in the shard, or the next revision if all shards are read.
     next: u64,
     left: u64,
     follow: bool,
@@ -174,7 +174,7 @@ impl AuditHandler {
                     // A slow reader may lose its rights during the stream.
                     let newest = self.ctx.state();
                     let current = policy::authorize_role(&newest, &call.caller, call.action())?;
-                    // Each grant looks through all tenants once for the fleet's shard, so the earlier one is reused.
+                    // Checking the fleet's shard scans all tenants once per grant, so reuse the earlier grant.
                     let is_same = record.shard == FLEET && newest.policy_rev == reading.state.policy_rev;
                     if hiding(if is_same { &grant } else { &current }, &record.shard).is_some() {
                         tail.next = position + 1;
@@ -233,7 +233,7 @@ impl AuditHandler {
             for (_, id) in deleted.into_iter().rev() {
                 let first = archive.records(id.as_str(), 1, 1)?.pop();
                 let first = first.and_then(|record| audit::decode(&record.canonical).ok());
-                // Operations that began with the same change follow the slug, after a ';'.
+                // The reason starts with the slug. Operations that the same change started follow it, after a ';'.
                 if first.is_some_and(|first| {
                     first.action == "tenant.create" && first.reason.split(';').next() == Some(&wanted)
                 }) {

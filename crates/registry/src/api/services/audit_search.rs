@@ -1,4 +1,4 @@
-//! Answers a search of both audit logs, and takes members' audit records.
+//! Searches both audit logs, and receives members' audit records.
 
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ use crate::policy::{self, RoleGrant};
 use crate::sign_in::names;
 
 const FILTER_BYTES_MAX: usize = 500;
-/// Ends a page token while neither a principal nor a record has had the name that is searched for.
+/// Appended to a page token while the name searched for has matched no principal and no record.
 const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
-/// The most time for the store, and the time that is left for the registry's own records. Clients wait ten seconds.
+/// The most time spent on the store. `MARGIN` is reserved for the registry's own records. Clients wait ten seconds.
 const STORE_TIME: Duration = Duration::from_secs(6);
 const MARGIN: Duration = Duration::from_millis(1_500);
 
@@ -57,7 +57,7 @@ pub(crate) async fn sync(
         return ctx.at_leader_once(call, &wire).await;
     }
     if !wire.segments.is_empty() {
-        // A former leader must not write, and a new one must know every tenant.
+        // Confirm leadership and catch up: a deposed leader must not write, and a new one must know every tenant.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let removed = || convert::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
         state.group_of_agent(&member).ok_or_else(removed)?;
@@ -66,7 +66,7 @@ pub(crate) async fn sync(
     Ok(v1::SyncAuditLogResponse { stored_sequence: stored.map_err(|why| BadField::new("segments", why))? })
 }
 
-/// Runs on the node that received the call. Forwarded to the leader, it returns only what waits there for the store.
+/// Searches on the node that received the call. A call forwarded to the leader returns only records not stored yet.
 pub(crate) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -86,7 +86,7 @@ pub(crate) async fn list(
     let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
     let mut not_searched = Vec::new();
     if wire.log != REGISTRY {
-        // A record that is stored meanwhile is found in the store, which is read second.
+        // Search the leader's memory before the store, so that a record that is stored meanwhile is not missed.
         if ctx.node.consensus.is_leader() {
             let offered = search::waiting(&ctx.node, &ids, &is_visible, hits).await;
             hits = offered.ok_or_else(status::stopping)?;
@@ -161,7 +161,7 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     let page = Page::parse(wire.page_size, &wire.page_token, format!("audit {filters:?}"))?;
     let mut before = start_of(until);
     if let Some(after) = &page.after {
-        // It keeps the first page's meaning of an age such as "2h".
+        // Take the time range from the token, so that an age such as "2h" means the same as on the first page.
         (since, before) =
             read_token(after).ok_or_else(|| BadField::new("page_token", "is not a token of a search"))?;
     }
@@ -170,7 +170,7 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     Ok((page, hits))
 }
 
-/// Whether the filter is empty, or names an actor that is no principal.
+/// Whether the filter is empty, or names an actor that is not a principal.
 fn is_other_actor(person: &str) -> bool {
     let person = person.trim().to_lowercase();
     let fixed = ["", "anonymous", "postgres", Actor::Pilot.name(), Actor::Joiner.name()];
@@ -184,7 +184,8 @@ fn read_token(text: &str) -> Option<(Stamp, Key)> {
     Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
 }
 
-/// The records of the fleet and of a server can name any tenant.
+/// Whether the caller may see a tenant's records. Fleet and server records can name any tenant, so they need access
+/// to all tenants.
 fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     match tenant {
         Some(id) => grant.principal().scope.holds(id) && grant.sees_id(id),
@@ -192,7 +193,7 @@ fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     }
 }
 
-/// Offers what waits in the leader's memory, and returns what the leader knows to be missing.
+/// Adds the leader's records that are not stored yet to `hits`. Returns what the leader could not search.
 async fn ask_leader(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -231,7 +232,7 @@ async fn search_archive(
     ctx.archived(search).await
 }
 
-/// The visible ids of the tenant that a text names. An empty text gives none, which stands for all.
+/// The visible ids of the tenant that `text` names. An empty text returns an empty list, which means all tenants.
 async fn tenant_ids(
     ctx: &HandlerContext,
     state: &StateView,
@@ -250,7 +251,7 @@ async fn tenant_ids(
     Ok(ids)
 }
 
-/// The tenant with this id or slug, or else the last deleted one that had the slug, followed by its former ids.
+/// The current and former ids of the tenant with this id or slug, or else of the last deleted tenant that had the slug.
 fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<TenantId>, ArchiveError> {
     let by_id = TenantId::parse(text).ok().filter(|id| state.heads.contains_key(id.as_str()));
     if let Some(id) = by_id.or_else(|| state.find_tenant(text).ok().map(|tenant| tenant.id.clone())) {

@@ -51,7 +51,7 @@ impl CaService for CaHandler {
             let (issuing, roots) = (&state.cluster.issuing_chain_pem, &state.cluster.root_ca_pem);
             bundle::is_current(&wire.certificate_chain_pem, &wire.trusted_roots_pem, issuing, roots)
         };
-        // The caller may be ahead of this node.
+        // The caller's certificate may be newer than this node's State, so catch up if they differ.
         let state = self.ctx.state_with(&call, is_current).await?;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let renew = !is_current(&state);
@@ -163,14 +163,14 @@ fn shown_behind(behind: Behind) -> v1::ca::Behind {
     }
 }
 
-/// Refuses to go back to a root under which nothing can be issued any more.
+/// Refuses to revert to a root that can no longer issue certificates.
 fn check_revertible(state: &State) -> Result<(), Status> {
     let Some(rotation) = state.ca.rotation.as_ref().filter(|rotation| rotation.stage == Stage::Issuing)
     else {
         return Ok(());
     };
     let chain = bundle::certificates(&rotation.other.issuing_chain_pem);
-    // With the root's key, an expired issuing CA is renewed at once.
+    // If the root's key is stored, an expired issuing CA is renewed at once, so only the root's expiry matters.
     let limit = chain.get(usize::from(rotation.other.root_key.is_some()));
     match limit.is_some_and(|certificate| certificate.not_after > SystemTime::now()) {
         true => Ok(()),

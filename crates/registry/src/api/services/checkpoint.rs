@@ -1,4 +1,4 @@
-//! CheckpointService: shows and requests signed checkpoints, and has the settings of the audit stores.
+//! CheckpointService: shows and requests signed checkpoints, and manages the settings of the audit stores.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl CheckpointService for CheckpointHandler {
     ) -> Result<Response<v1::GetSignedCheckpointResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        // It names every tenant.
+        // A checkpoint names every tenant, so none may be hidden from the caller.
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         if let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) {
             return Err(Denied::hidden_by(&policy).into());
@@ -72,7 +72,7 @@ impl CheckpointService for CheckpointHandler {
     ) -> Result<Response<v1::UpdateCheckpointSettingsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        // What is no length of time is refused as too short.
+        // An invalid duration becomes 0, which is refused as too short.
         let millis =
             |every| time::length(every).map_or(0, |every| u64::try_from(every.as_millis()).unwrap_or(0));
         let name = |field: &'static str, text: &str| {
@@ -134,7 +134,7 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         Lock::NotLocked => v1::ObjectLockStatus::NotLocked,
         Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
     };
-    // A caller that waits for a checkpoint would take it for the failure of that one.
+    // Hide an earlier loss while a checkpoint is requested, or the waiting caller would think that its request failed.
     let loss = audit_log::presence::recent_loss(state, controllers::now(state))
         .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {

@@ -53,7 +53,7 @@ impl ErasureService for ErasureHandler {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
-        // The State of a dry run counts a record that the archive will never have.
+        // A dry run's State includes an audit record that the archive will never have, so use the real State.
         let recorded = if wire.validate_only { &state } else { &outcome.state };
         let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
@@ -84,7 +84,7 @@ impl ErasureService for ErasureHandler {
 }
 
 impl ErasureHandler {
-    /// An audit log that cannot be read does not stop an erasure. The receipt then says so.
+    /// Finds the related tenants. An unreadable audit log does not stop an erasure; the receipt mentions it.
     async fn family(
         &self,
         call: &AdmittedCall,
@@ -115,7 +115,7 @@ impl ErasureHandler {
     }
 }
 
-/// A slug can be used again after a deletion. An erasure cannot be undone, so it does not guess which tenant is meant.
+/// Finds the one tenant that `text` names. A reused slug may name several, which is an error: erasure is irreversible.
 fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<TenantId, Status> {
     let mut found = erase::find(state, text);
     found.extend(state.find_tenant(text).ok().map(|tenant| &tenant.id));

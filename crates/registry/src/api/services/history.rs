@@ -1,4 +1,4 @@
-//! Reads from the audit log what compliance reports and receipts of erasures need.
+//! Reads the audit records that compliance reports and erasure receipts need.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +13,28 @@ use crate::archive::{Archive, ArchiveError};
 const CHUNK: u64 = 512;
 /// The most records of one tenant that a call reads.
 const RECORDS_MAX: u64 = 200_000;
-/// A fleet that has had more tenants has only those traced that State marks as copies.
+/// If the fleet has had more tenants than this, only those that the State marks as copies are traced.
 const TENANTS_MAX: usize = 50_000;
 
-/// What the first records of the chains say.
+/// Where each tenant came from, according to the first record of each audit chain.
 #[derive(Debug)]
 pub(super) struct Origins {
     /// When the cluster was created.
     pub founded: Option<Stamp>,
     pub lineage: Lineage,
-    /// The records that created each tenant's clones. Its own chain does not have them.
+    /// For each tenant, the records that created its clones. They are in the clones' chains, not in its own.
     clonings: BTreeMap<TenantId, Vec<RecordFields>>,
 }
 
 impl Origins {
-    /// Adds the clones that were made of a tenant since a time to its accesses.
+    /// Adds to a tenant's access log the clones that were made of it since `since`.
     pub(super) fn add_clonings(&self, tenant: &TenantId, since: Stamp, access: &mut AccessLog) {
         let records = self.clonings.get(tenant).into_iter().flatten();
         records.filter(|record| record.stamp >= since).for_each(|record| access.add(record));
     }
 }
 
-/// Reads the first record of the fleet, and of each tenant that it has or had.
+/// Reads the first audit record of the fleet, and of each existing or deleted tenant.
 pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, ArchiveError> {
     let first = |shard: &str| -> Result<Option<RecordFields>, ArchiveError> {
         let record = archive.records(shard, 1, 1)?.pop().filter(|record| record.sequence == 1);
@@ -67,7 +67,7 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
     Ok(origins)
 }
 
-/// Returns who had access to a tenant since a time, and adds its family's exports and streams of that time.
+/// Returns who had access to a tenant since `since`. Adds the exports and streams of that period to `family`.
 pub(super) fn read(
     archive: &Archive,
     state: &State,
@@ -77,7 +77,7 @@ pub(super) fn read(
 ) -> Result<AccessLog, ArchiveError> {
     let mut log = AccessLog::default();
     let cut = scan(archive, state, tenant, since, |record| {
-        // A clone's first record is access to its original.
+        // A clone's first record counts as access to its original, not to the clone.
         if lineage::original_of(record).is_none() {
             log.add(record);
         }

@@ -39,13 +39,13 @@ impl IntegrityService for IntegrityHandler {
         let mut results = Vec::new();
         for tenant in databases {
             for member in group.servers(&state) {
-                // First, so that a request that ends meanwhile is in the report.
+                // Read the request before the report, so that a check that completes meanwhile is not missed.
                 let is_requested = tracker.is_requested(&member.name, name_of(tenant));
                 results.push(tracker.with_reports(|reports| {
                     let report = reports.of(&member.name, wall());
                     let report = report.filter(|_| !state.is_silent(&member.name));
                     let mut result = convert::database(&state, group, member, tenant, report);
-                    // After a start of the agent or a change of leader, its first report is still to come.
+                    // After an agent's restart or a leader change there is no report yet, but the agent will send one.
                     let will_answer =
                         !state.is_silent(&member.name) && member.facts.steps.contains(CAPABILITY);
                     result.pending |= is_requested && will_answer;
@@ -154,7 +154,7 @@ fn select<'a>(
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
-            // Its result may name any tenant's replaced database.
+            // Include the server's other data only if no tenant is hidden: its result may name any replaced database.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }
@@ -165,7 +165,7 @@ fn name_of(tenant: Option<&Tenant>) -> &str {
     tenant.map_or(SERVER, |tenant| tenant.id.as_str())
 }
 
-/// Until then, the leader may run a release that does not know these calls.
+/// Refuses the call until all nodes are upgraded, because an older leader would not know it.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if state.cluster.version >= version::RELEASE_0_3 {
         return Ok(());

@@ -33,14 +33,14 @@ use crate::policy::{self, Intent};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(3_600);
 const STATEMENT_BYTES_MAX: usize = 32 << 10;
-/// Of a statement, in its audit record.
+/// The most characters of a statement in its audit record.
 const STATEMENT_CHARS_SHOWN: usize = 500;
-/// Time to release a login that has not become ready, and to answer.
+/// The time reserved before the deadline, to release a login that is not ready and to respond.
 const MARGIN: Duration = Duration::from_secs(1);
 const SYNC_WAIT: Duration = Duration::from_secs(2);
-/// A busy registry changes thousands of times a second, and each change wakes every waiting call.
+/// The pause between checks while waiting. Each change wakes every waiting call, and there can be thousands a second.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
-/// Some drivers accept no fewer.
+/// The SCRAM iteration count. Some drivers accept no fewer.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
 
 pub(crate) struct LoginHandler {
@@ -208,7 +208,7 @@ impl LoginHandler {
                 resolution: Some(resolution),
             }),
             Err(refusal) => {
-                // If this fails too, the login expires, and nobody has its password.
+                // A failed release is harmless: the login expires, and its password was never returned.
                 let _ = self.release(call, id).await;
                 Err(convert::refusal(&refusal))
             }
@@ -227,7 +227,7 @@ impl LoginHandler {
         agent: &Name,
         known: u64,
     ) -> Result<v1::SyncLoginsResponse, Status> {
-        // With an older State, the agent would enable a login that was revoked.
+        // Read linearizably: with an older State, the agent would enable a login that was revoked.
         drop(self.ctx.read(call, ReadConsistency::Linearizable).await?);
         let until = (Instant::now() + SYNC_WAIT).min(call.deadline - MARGIN);
         let changed = self.wait_until(|state| version(&listed(state, agent)) != known);
@@ -279,7 +279,7 @@ fn listed<'a>(state: &'a State, agent: &Name) -> Vec<(&'a Login, u32)> {
     logins.filter_map(|login| Some((login, limit(login)?))).collect()
 }
 
-/// Never 0. Nothing else of a login changes.
+/// A hash of the logins' ids, statuses and limits, which are all that can change. It is never 0.
 fn version(logins: &[(&Login, u32)]) -> u64 {
     let parts: Vec<_> = logins.iter().map(|(login, limit)| (&login.id, &login.status, limit)).collect();
     u64::from_be_bytes(digest::of(&parts).first_chunk().copied().unwrap_or_default()) | 1
@@ -350,8 +350,8 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
         .map_err(|_| BadField::new("login", "must be an id such as l_0123456789ab from `reeve db-login ls`"))
 }
 
-/// The audit log cannot be erased, and the registry has no catalog to tell a name from a value. So only keywords stay;
-/// PostgreSQL's own record of the statement has the names.
+/// The audit reason, with only the keywords of the statement. The audit log cannot be erased, and the registry cannot
+/// tell a name from a value. PostgreSQL's own record of the statement has the names.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {

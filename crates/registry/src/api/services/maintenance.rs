@@ -25,7 +25,7 @@ use crate::api::request::{lookup, parse};
 use crate::api::status;
 use crate::policy::{self, Intent, RoleGrant};
 
-/// Tenants, groups and regions that one request may name, each.
+/// The most tenants, the most groups and the most regions that one request may name.
 const NAMED_MAX: usize = 1_000;
 
 pub(crate) struct MaintenanceHandler {
@@ -191,7 +191,7 @@ fn activity(operation: v1::Operation) -> String {
     }
 }
 
-/// The filters of a request. Each that is empty matches every tenant.
+/// The filters of a request. An empty filter matches every tenant.
 struct Filters {
     groups: Vec<Name>,
     channel: Option<Name>,
@@ -225,7 +225,7 @@ impl Filters {
         self.groups.is_empty() && self.channel.is_none() && self.selection.is_everything()
     }
 
-    /// A misspelt name must not silently leave tenants out.
+    /// Refuses unknown groups and regions, so that a misspelt name does not silently leave tenants out.
     fn check_names(&self, state: &State) -> Result<(), Refusal> {
         for group in &self.groups {
             state.group(group)?;
@@ -283,7 +283,7 @@ fn parse_id(text: &str) -> Result<MaintenanceId, BadField> {
     MaintenanceId::parse(text).map_err(|_| BadField::new("maintenance", "is mt_ and 12 hex digits"))
 }
 
-/// A run that the caller may not see is not found.
+/// Finds a run. One that the caller may not see is reported as not found.
 fn find<'a>(state: &'a State, call: &AdmittedCall, id: &MaintenanceId) -> Result<&'a Run, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let run = maintenance::get(state, id).ok();

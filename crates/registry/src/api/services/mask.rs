@@ -19,7 +19,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::{generate, status};
 use crate::policy;
 
-/// With a short key, whoever has a copy could try all keys and undo the hashes.
+/// The allowed key length. A short key could be brute-forced from a masked copy, which would reverse the hashes.
 const KEY_BYTES: RangeInclusive<usize> = 16..=1_024;
 
 #[tonic::async_trait]

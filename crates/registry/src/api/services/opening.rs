@@ -1,4 +1,4 @@
-//! Commits a primary's confirmation that it admits tenants, and lets a resume or an unfence wait for it.
+//! Commits a primary's confirmation that it accepts tenants' connections. Resume and unfence calls wait for it.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::policy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A slow disk must not hold up the answer that renews a lease for longer.
+/// How long a report's response waits for the commit. It renews a lease, so a slow disk must not delay it long.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Commits what an agent has confirmed, if anything waits for that. After a failure, its next report repeats this.
+/// Commits an agent's confirmation, if one is awaited. If that fails, the agent's next report repeats it.
 pub(super) async fn confirm(
     ctx: &HandlerContext,
     state: &State,
@@ -44,14 +44,14 @@ pub(super) async fn confirm(
     let _ = timeout(CALLER_WAIT_MAX, commit).await;
 }
 
-/// What this agent is asked to confirm, or 0.
+/// The revision that this agent is asked to confirm, or 0.
 pub(super) fn awaited_from(state: &State, group: &Group, agent: &Name) -> u64 {
     let awaited = opening::of(state, group).filter(|_| state.is_primary(group, agent));
     awaited.and_then(opening::Opening::newest).unwrap_or_default().0
 }
 
-/// Waits until the primary admits what this change has opened, so that the caller can connect at once. The change
-/// stands either way, so an agent that does not answer is no error.
+/// Waits until the primary accepts the connections that this change allows, so that the caller can connect at once.
+/// The change is committed either way, so a timeout is not an error.
 pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mut ProposalOutcome) {
     let revision = outcome.revision;
     let is_awaited = |state: &State| {
@@ -69,7 +69,7 @@ pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mu
     }
 }
 
-/// For operators, a promotion lasts until the new primary admits tenants.
+/// Shows the group as still promoting until its new primary accepts tenants' connections.
 pub(super) fn show(state: &State, group: &Group, status: &mut ReplicationStatus) {
     let is_awaited = opening::of(state, group).is_some_and(|opening| opening.group.is_some());
     let is_healthy = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();

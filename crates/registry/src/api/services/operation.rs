@@ -28,7 +28,7 @@ use crate::watch::WatchItem;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// What an operation waits for can change without an event, such as when an agent stops responding.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// States of one operation that a slow watcher may leave unread; it then misses some in between.
+/// The most updates queued for one watcher. A slower watcher misses some intermediate states.
 const WATCH_QUEUE: usize = 16;
 
 #[derive(Clone)]

@@ -26,7 +26,7 @@ use crate::api::status;
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// Every member that is alive has reported to a leader of this age.
+/// How long after an election every live member has reported to the new leader.
 const ALL_REPORTED_MS: u64 = 1_200;
 const REPORT_POLL: Duration = Duration::from_millis(50);
 
@@ -41,13 +41,13 @@ pub(crate) async fn sync(
     let admitted = details.admitted_revision;
     let peers = report.peers.clone();
     let tracker = &ctx.node.replication;
-    // Before anything else: an election that is committed from here on waits for the lease that this call may grant.
+    // Record the report first, so that any later failover waits for the lease that this call may grant.
     let Some(receipt) = tracker.note(&agent, report, details) else {
         check_version(ctx, call, "SyncReplication").await?;
         return ctx.at_leader_once(call, wire).await;
     };
     let state = read(ctx, call).await?;
-    // Another leader may have confirmed the read, and that one does not know of this report.
+    // If the term has changed, another leader may have confirmed the read, and it has not seen this report.
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
@@ -58,7 +58,8 @@ pub(crate) async fn sync(
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
-    // The answer replaces the member's own list, which may be the only one that names the newest member.
+    // The response replaces the member's list of peers. After a restore, that list may be the only record of the
+    // newest member, so do not respond until that member is awaited in the State.
     if peers.iter().any(|peer| !group.has_member(peer)) {
         let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
         if !members_to_await(&state, group, &seen).is_empty() {
@@ -72,7 +73,7 @@ pub(crate) async fn sync(
     topology.has_new_streams =
         has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
-    // A member accepts replication only from those in its list.
+    // A member accepts replication only from peers in its list, so leave out the standbys that are held back.
     let others = group.standbys().filter(|member| member.name != agent);
     for held in
         others.filter(|member| reeve_domain::group::encryption::is_held_back(&state, group, &member.name))
@@ -184,7 +185,7 @@ pub(crate) async fn manage(
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
             let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));
-            // The state machine refuses it for an external group, with the reason.
+            // For an external group, let the state machine refuse it, with its own reason.
             if end.is_none() && !is_repeated && !state.is_external(&name) {
                 let why = format!("group {name} has no member {member} that reports diverged WAL");
                 return Err(reeve_convert::refusal(&Refusal::field("member", why)));
@@ -192,7 +193,7 @@ pub(crate) async fn manage(
             let end = end.unwrap_or_default();
             Action::DismissWal { member, end }
         }
-        // The state machine answers these without a target: from its memory, or with a refusal.
+        // These need no real target: the state machine returns the stored response, or refuses the request.
         RequestedAction::Switchover(_) if is_repeated || !state.replication.contains_key(&name) => {
             let target = group.primary.clone();
             Action::Switchover { target }
@@ -242,7 +243,7 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     }
     let (replication, now) = (state.replication_of(group), controllers::now(state));
     let mut status = convert::status(group, &replication, view, now);
-    // Otherwise a group of one shows no blocker.
+    // Report this blocker explicitly, because a group with one member would otherwise show none.
     if let Decision::Wait(blocker @ Blocker::Forgotten(_)) = plan(group, &replication, &view.seen, now) {
         status.blocker = blocker.to_string();
     }
@@ -250,7 +251,7 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     Ok(status)
 }
 
-/// The newest State, in which the caller still has its rights.
+/// Reads the State linearizably, and checks that the caller is still authorized in it.
 async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;

@@ -20,9 +20,9 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::status;
 use crate::policy::{self, Intent};
 
-/// Chunks that one call may ask for.
+/// The most chunks that one call may request.
 const HASHES_MAX: usize = 1_000;
-/// Chunk bytes in one response.
+/// The most chunk bytes in one response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct SchemaHandler {
@@ -181,7 +181,7 @@ impl SchemaService for SchemaHandler {
     }
 }
 
-/// A copy of State for a dry run, with empty stand-ins for the chunks that the push still needs; and their hashes.
+/// A copy of the State for a dry run, with empty placeholders for the push's missing chunks. Also returns their hashes.
 fn assume_uploaded(state: &State, push: &Push) -> (State, Vec<ChunkHash>) {
     let missing = schema::missing_chunks(state, push);
     let stand_in = StoredChunk { chunk: Chunk::new(Vec::new()), unused_since: Some(state.clock) };

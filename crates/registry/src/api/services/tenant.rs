@@ -232,7 +232,7 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm: wire.confirm,
-            // An earlier cluster version takes no backup, or does not load it, anyway.
+            // Older cluster versions take no final backup or run no drill, so there is nothing to skip.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,
             skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::RELEASE_0_2,
             turn: scheduling,
@@ -299,7 +299,7 @@ fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::
     Ok(wanted)
 }
 
-/// Takes from the tenant what the mask names, and nothing else.
+/// Builds an update from only those fields of `from` that the mask names.
 fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Update, BadField> {
     let mut update = Update {
         tenant,

@@ -24,7 +24,7 @@ impl Overviews {
         Overviews { node: ctx.node.clone(), liveness: view.liveness, now: view.now }
     }
 
-    /// Has the same grade as GetHealth.
+    /// A tenant's overview. Its health is graded as in GetHealth.
     pub(super) fn of(&self, state: &State, tenant: &Tenant) -> v1::TenantOverview {
         let stats = self.node.database_stats.own(&tenant.id);
         let all =
@@ -54,7 +54,7 @@ impl Overviews {
         }
     }
 
-    /// All tenants: the highest first, equal ones by slug, and last those without recent figures.
+    /// Ranks all tenants, the highest value first. Ties sort by slug, and tenants without recent figures come last.
     pub(super) fn rank(&self, state: &State, by: By) -> Vec<TenantId> {
         let value = |tenant: &Tenant| self.load(state, tenant).map_or(-1.0, |(load, _)| by.value(&load));
         let mut all: Vec<(f64, &Tenant)> =

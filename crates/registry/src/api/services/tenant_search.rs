@@ -36,7 +36,7 @@ pub(super) struct TenantSearch {
     region: Option<Name>,
     group: Option<Name>,
     status: Option<TenantStatus>,
-    /// Empty: any health.
+    /// The health grades to list. Empty matches any.
     health: Vec<Health>,
     with_overviews: bool,
     page: Page,
@@ -161,7 +161,7 @@ impl TenantSearch {
             .iter()
             .filter(|id| matching.as_ref().is_none_or(|matching| matching.contains(*id)))
             .filter_map(|id| state.tenants.get(id).map(Arc::as_ref));
-        // Not the position, which would show a limited caller how many other tenants there are.
+        // The token holds the tenant's id. Its position would show a limited caller how many other tenants exist.
         let key = |tenant: &Tenant| format!("{} {}", ranking.id, tenant.id);
         Ok(self.cut(state, tenants, overviews, sees, key))
     }
@@ -214,7 +214,7 @@ fn continue_ranking(index: &TenantIndex, after: &str) -> Result<(Arc<Ranking>, u
     found.ok_or_else(|| BadField::new("page_token", why))
 }
 
-/// Until then, the leader may run a release that does not report health and load in a list.
+/// Refuses the request until all nodes are upgraded, because an older leader does not list health and load.
 fn check_version(state: &State) -> Result<(), Status> {
     if state.cluster.version >= version::RELEASE_0_3 {
         return Ok(());

@@ -48,7 +48,7 @@ impl WebhookService for WebhookHandler {
         let name = spec.name.clone();
         let order = Order::Create(Box::new(spec));
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
-        // A retry gets the stored secret, but not a rotated one, or that of a later webhook of the same name.
+        // A retry gets the original secret, but never a rotated one, or that of a later webhook of the same name.
         let hook = find(&outcome.state, &name)?;
         if hook.revision != outcome.revision || hook.rotation.is_some() {
             return Err(convert::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
@@ -283,7 +283,7 @@ impl WebhookHandler {
         }
     }
 
-    /// The client certificate with its key, and the bearer token.
+    /// Encrypts the client certificate with its key, and the bearer token.
     fn seal_credentials(
         &self,
         name: &Name,

@@ -14,7 +14,7 @@ use super::*;
 use crate::config::{Rate, Rates};
 
 #[tokio::test]
-async fn a_bad_word_is_named_by_its_field() {
+async fn an_invalid_value_is_reported_with_its_field() {
     let world = TestNode::founded().await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     let field = |status: Status| {
@@ -48,7 +48,7 @@ async fn a_bad_word_is_named_by_its_field() {
 }
 
 #[tokio::test]
-async fn a_page_token_is_good_for_its_own_query() {
+async fn a_page_token_is_valid_only_for_its_own_query() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
@@ -72,7 +72,7 @@ async fn a_page_token_is_good_for_its_own_query() {
 }
 
 #[tokio::test]
-async fn where_nothing_can_be_placed_each_group_says_why() {
+async fn a_failed_placement_gives_the_reason_for_each_group() {
     let world = TestNode::founded().await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     let refused = tenants.create_tenant(wanted("cho-ray")).await.unwrap_err();
@@ -103,7 +103,7 @@ async fn where_nothing_can_be_placed_each_group_says_why() {
 }
 
 #[tokio::test]
-async fn who_comes_too_fast_is_told_when_to_come_back() {
+async fn a_rate_limited_caller_gets_a_retry_delay() {
     let one = NonZeroU32::MIN;
     let world =
         TestNode::with_rates(Rates { read: Rate { per_second: one, burst: one }, ..Rates::default() }).await;

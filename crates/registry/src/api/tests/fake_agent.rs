@@ -25,7 +25,7 @@ impl FakeAgent {
         FakeAgent::dial_with(channel, Vec::new()).await
     }
 
-    /// The same, announcing these steps.
+    /// Opens a session as an agent that announces support for these steps.
     pub(super) async fn dial_with(channel: Channel, steps: Vec<String>) -> FakeAgent {
         let facts = v1::MemberFacts {
             endpoints: vec![v1::Endpoint {
@@ -46,7 +46,7 @@ impl FakeAgent {
         hand
     }
 
-    /// Any agent, with these facts.
+    /// Opens a session with these facts, as whichever agent the channel identifies.
     pub(super) async fn dial_as(
         channel: Channel,
         facts: v1::MemberFacts,
@@ -161,7 +161,7 @@ pub(super) async fn wait_for(world: &TestNode, holds: impl Fn(&reeve_domain::Sta
             newer.await;
         }
     };
-    tokio::time::timeout(TIMEOUT, comes_true).await.expect("it did not come true");
+    tokio::time::timeout(TIMEOUT, comes_true).await.expect("the condition was not met in time");
 }
 
 pub(super) fn resolve(key: &str) -> v1::ResolveRequest {

@@ -136,7 +136,7 @@ impl TestNode {
         self.dial(connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap())
     }
 
-    /// A channel without a certificate, as a joiner has it.
+    /// A channel without a client certificate, as a joining program uses.
     pub(super) fn channel_as_nobody(&self) -> Channel {
         self.dial(pinned(token::pin_of(&self.root_pem).unwrap()).unwrap())
     }

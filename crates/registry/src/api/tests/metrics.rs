@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::fake_agent::{ONBOARD, onboarding};
 use super::*;
 
-/// Reads the page until it has all of these lines.
+/// Polls the metrics until they contain all of these lines.
 pub(super) async fn shows(world: &TestNode, lines: &[&str]) {
     let begun = Instant::now();
     loop {
@@ -20,7 +20,7 @@ pub(super) async fn shows(world: &TestNode, lines: &[&str]) {
 }
 
 #[tokio::test]
-async fn what_a_node_does_is_on_its_page() {
+async fn a_nodes_activity_shows_in_its_metrics() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     world.watch_gauges();
     hand.carry_out(&ONBOARD).await;

@@ -15,7 +15,7 @@ fn operations(page_token: String) -> v1::ListOperationsRequest {
 }
 
 #[tokio::test]
-async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and_end() {
+async fn operations_are_listed_once_and_newest_first_despite_concurrent_changes() {
     let (world, mut hand, _) = onboarding("t").await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     for number in 0..MORE {
@@ -41,13 +41,13 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
         hand.report(&order, v1::step_report::Outcome::Done, order.epoch).await;
         number += 1;
     }
-    // Two that began in one millisecond are in the order of their ids.
+    // Operations that started in the same millisecond are sorted by id.
     seen.retain(|id| known.contains(id));
     assert_eq!(seen, known);
 
     let first = client.list_operations(operations(String::new())).await.unwrap().into_inner();
     let newest = first.operations[0].id.clone();
-    assert!(!known.contains(&newest), "a listing that begins now begins with the newest");
+    assert!(!known.contains(&newest), "a new listing starts with the newest operation");
     let other = v1::ListOperationsRequest { tenant: "t".into(), ..operations(first.next_page_token) };
     let refused = client.list_operations(other).await.unwrap_err();
     assert_eq!(info(&refused).metadata["field"], "page_token");

@@ -14,7 +14,7 @@ use crate::node::scrub;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails until it has capacity, and counts the failures.
+/// Simulates a full disk: fails until `has_capacity` is set, and counts the failures.
 #[derive(Default)]
 struct FullDiskCipher {
     has_capacity: AtomicBool,
@@ -59,11 +59,11 @@ async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_f
     let before = disk.refused.load(Ordering::SeqCst);
     let stop = CancellationToken::new();
     let reading = tokio::spawn(scrub::run(node.clone(), Scrub::default(), stop.clone()));
-    // One check tries twice.
+    // Each check makes two attempts.
     let refused = || disk.refused.load(Ordering::SeqCst) - before;
     until("checks that fail", || refused() > 10).await;
     let last = || node.metrics.data_scrub_last.get();
-    assert_eq!(last(), 0, "it says that all was read");
+    assert_eq!(last(), 0, "no scrub may count as complete yet");
 
     disk.has_capacity.store(true, Ordering::SeqCst);
     until("another check", || last() > 0).await;

@@ -1,4 +1,4 @@
-//! The newest facts of one agent session, with the provider's CA that its heartbeats leave out.
+//! Holds an agent session's latest facts, and the provider's CA, which most heartbeats omit.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use reeve_proto::v1::MemberFacts;
 
 #[derive(Clone, Default)]
 pub(super) struct SessionFacts {
-    /// Without the CA.
+    /// The facts, without the CA.
     pub facts: Option<MemberFacts>,
-    /// The last one that the agent has sent.
+    /// The last CA that the agent sent.
     pub ca: Option<Arc<ProviderCa>>,
 }
 
 impl SessionFacts {
-    /// These facts, after a hello or a heartbeat.
+    /// Returns these facts, updated from a hello or a heartbeat.
     pub(super) fn updated(&self, mut facts: Option<MemberFacts>) -> Result<SessionFacts, BadField> {
         let server = facts.as_mut().and_then(|facts| facts.external.as_mut());
         let pem = server.map(|server| std::mem::take(&mut server.server_ca_pem));

@@ -49,7 +49,7 @@ pub(super) fn check_free(
         member.facts.endpoints.iter().chain(readers).map(|e| e.host.clone())
     });
     let taken: Vec<String> = nodes.chain(instances).filter(|host| !is_own_machine(host)).collect();
-    // An address has many spellings, and a certificate stores its parsed value.
+    // Compare IP addresses in canonical form: one has many spellings, and a certificate stores the parsed value.
     let trim = |host: &str| {
         let bare = host.trim_matches(['[', ']']);
         let address = bare.parse::<IpAddr>();
@@ -75,7 +75,7 @@ mod tests {
     use reeve_domain::machine::state::Node;
 
     #[test]
-    fn nobody_gets_a_certificate_in_anothers_name() {
+    fn an_agent_gets_no_certificate_for_another_hosts_name() {
         let mut state = State::default();
         let node = |id, host: &str| Node {
             id: NodeId(id),

@@ -1,6 +1,6 @@
 //! Selects and signs the tenant and group records that an agent lacks, in revision order.
 //!
-//! The order is a guarantee: an agent that holds a record at some revision was sent all earlier ones.
+//! The order guarantees that an agent that holds a record at some revision was sent all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use tonic::Status;
 /// The shortest pause between scans, so that a burst of changes is sent together.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Signing for one agent takes at most 1/`PART` of a thread's time. In a burst of changes, only each tenant's latest is
-/// signed.
+/// Signing for one agent takes at most 1/`PART` of a thread's time. After a burst of changes, only each tenant's latest
+/// record is signed.
 const PART: u32 = 50;
 /// Records in one message.
 const BATCH_MAX: usize = 64;
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signing_takes_no_more_than_its_part_of_a_thread() {
+    fn the_pause_limits_signing_to_its_share_of_a_thread() {
         assert_eq!(pause(Duration::ZERO), PAUSE_MIN);
         assert_eq!(pause(Duration::from_millis(20)), Duration::from_secs(1));
         assert_eq!(pause(Duration::from_secs(3)), PAUSE_MAX);

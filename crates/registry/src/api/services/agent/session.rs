@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! agent ── Beat ──► uplink ──► liveness (leader's memory)
-//!          StepReport, facts, Findings, Health ──► side queues (no beat waits) ──► commands (log)
+//!          StepReport, facts, Findings, Health ──► side queues (delay no heartbeat) ──► commands (log)
 //!       ◄── Welcome, BeatAck, ReportAck, StepOrder ── outbox ◄── orders ◄── State, whenever work changes
 //! ```
 //! Orders are part of State, so an agent receives its open steps from whichever node it connects to.
@@ -41,7 +41,7 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
-/// The most reports that are proposed at once, and the most that wait for that. An agent runs this many steps at once.
+/// The most reports that are proposed at once, and the most that are queued. An agent runs this many steps at once.
 const REPORTS_MAX: usize = 64;
 /// The first message must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 type StepAttempt = (OperationId, u32, u32, Direction, u64);
 type Outbox = mpsc::Sender<Result<SessionResponse, Status>>;
 
-/// Where the agent's messages wait for the log.
+/// The queues of the agent's messages that wait to be proposed.
 struct Queues {
     healths: SideQueue<Health>,
     rounds: SideQueue<Findings>,
@@ -152,7 +152,7 @@ impl Session {
         put(outbox, Down::Welcome(welcome)).await
     }
 
-    /// Sends each attempt at an open step once. Most changes create no work, and wake no session.
+    /// Sends each attempt at an open step once. It wakes only for changes that create work, which most do not.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
@@ -212,7 +212,7 @@ impl Session {
         signed.await.map_err(|error| status::internal("signing records", &error))?
     }
 
-    /// Receives the agent's messages. Those for the log wait in side queues, so that no heartbeat waits behind them.
+    /// Receives the agent's messages. Those that need a proposal go to side queues, so that they delay no heartbeat.
     async fn uplink(
         &self,
         mut inbound: Streaming<SessionRequest>,
@@ -228,7 +228,7 @@ impl Session {
                     self.beat(beat, outbox).await?;
                     queues.facts.send_replace(facts);
                 }
-                // It is sent only once, so it must not be dropped. The receiver lives as long as this future.
+                // A report is sent only once, so wait for space instead of dropping it. The receiver is still alive.
                 Some(Up::Report(report)) => drop(queues.reports.send(report).await),
                 Some(Up::Findings(round)) => queues.rounds.put(round),
                 Some(Up::Health(health)) => queues.healths.put(health),
@@ -236,7 +236,7 @@ impl Session {
         }
     }
 
-    /// Proposes reports side by side, so that they share the log's flushes.
+    /// Proposes reports concurrently, so that they share the log's flushes.
     async fn reports(&self, mut reports: mpsc::Receiver<StepReport>, outbox: &Outbox) -> Result<(), Status> {
         let (mut proposals, mut proposed) = (FuturesUnordered::new(), Vec::new());
         loop {
@@ -310,7 +310,7 @@ impl Session {
         put(outbox, Down::BeatAck(ack)).await
     }
 
-    /// The group's settings, if the agent reports others or has a restart to do.
+    /// The group's settings, if the agent has not applied them yet or must restart PostgreSQL.
     async fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
         let status = facts?.config.as_ref()?;
         let state = self.ctx.state();
@@ -340,7 +340,7 @@ impl Session {
         };
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
-        // Every heartbeat carries the facts, so the first one after the version has risen reports this.
+        // Omit what older nodes cannot read. Every heartbeat carries the facts, so none is lost after an upgrade.
         facts.software.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         facts.encryption.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         if state.cluster.version < version::RELEASE_0_1 {
@@ -382,7 +382,7 @@ impl Session {
         let proposed = match convert::report(&self.agent, wire) {
             Ok(mut report) => {
                 if let Some(operation::StepResult::BackupTaken(taken)) = &mut report.result {
-                    // Nodes of release 0.2 know only the original store.
+                    // Nodes of release 0.2 do not know about copies of a store.
                     taken.in_copy &=
                         self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
                 }
@@ -404,7 +404,7 @@ impl Session {
         put(outbox, Down::ReportAck(ReportAck { key, refused })).await
     }
 
-    /// Proposes the findings of a round that State lacks. The agent sends them again until they are acknowledged.
+    /// Proposes the new findings of a round. The agent resends them until they are acknowledged.
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
@@ -475,7 +475,7 @@ impl Session {
         group.ok_or_else(|| convert::refusal(&Refusal::GroupNotFound(format!("of agent {}", self.agent))))
     }
 
-    /// The same caller, with time for one more proposal: a session outlives any one deadline.
+    /// The session's call with a new deadline for one proposal, because a session outlives its original deadline.
     fn call_now(&self) -> AdmittedCall {
         AdmittedCall { deadline: Instant::now() + PROPOSE_TIMEOUT, ..self.call.clone() }
     }

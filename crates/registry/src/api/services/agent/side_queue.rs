@@ -4,7 +4,7 @@
 
 use tokio::sync::mpsc;
 
-/// Fits the health reports for the most databases that one agent keeps records of, with a margin.
+/// Enough for the health reports of an agent with the maximum number of databases, plus a margin.
 const QUEUE_MAX: usize = 24;
 
 /// The sending half of the queue.
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_puts_never_waits_and_what_finds_no_room_is_left_out() {
+    async fn put_never_waits_and_drops_messages_when_the_queue_is_full() {
         let (lane, mut waiting) = lane();
         for number in 0..QUEUE_MAX + 10 {
             lane.put(number);

@@ -6,12 +6,12 @@ use reeve_domain::relocation::evacuation::{Evacuation, Progress};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 
-/// Begins each line of a load's proof that names a difference.
+/// The prefix of each line in a load's proof that names an accepted difference.
 const ACCEPTED: &str = "accepted: ";
-/// A report has up to 2,000 tenants.
+/// Limits each tenant's list of differences, because a report has up to 2,000 tenants.
 const LISTED_BYTES_MAX: usize = 1_200;
 
-/// A tenant that is done has its accepted differences as its error, so that no report shows a plain success.
+/// Converts an evacuation. A finished tenant's accepted differences are shown as its error, so that they are noticed.
 pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
     let mut report = convert::evacuation(state, group, from);
     for (shown, entry) in report.tenants.iter_mut().zip(&from.tenants) {
@@ -33,7 +33,7 @@ pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::
     report
 }
 
-/// Empty if there are none.
+/// Lists the accepted differences in a proof. Empty if there are none.
 fn describe<'a>(proof: impl Iterator<Item = &'a String>, operation: &str) -> String {
     let mut listed = String::new();
     for difference in proof.filter_map(|line| line.strip_prefix(ACCEPTED)) {

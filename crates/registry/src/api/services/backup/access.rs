@@ -1,8 +1,7 @@
 //! Gives an agent the store and the key that its open step needs.
 //!
-//! The registry keeps no backup key. Each lies in its store, encrypted under the root key and bound to its tenant. An
-//! agent is answered only after the operation that assigns it the step is committed, with its audit record, or
-//! while it has one of the tenant's backups to copy.
+//! The registry keeps no backup key. Each key is in its store, encrypted with the root key and bound to its tenant. An
+//! agent gets a key only for a step that is committed and audited, or while it must copy one of the tenant's backups.
 
 use reeve_convert as convert;
 use reeve_domain::backup::{self, Store, store};
@@ -61,7 +60,7 @@ pub(crate) async fn key(
     let object = wrapped_key.clone();
     let opened =
         blocking(move || with_object(&first_id, &object, || tenant_key::open(&keys, &tenant, &object)));
-    // Neither of these two means that a backup is damaged.
+    // Errors made with `later` may clear, and do not mean that a backup is damaged.
     let later = |why: String| convert::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
@@ -76,7 +75,7 @@ pub(crate) async fn key(
     })
 }
 
-/// A State in which the calling agent has work that needs what it asks for.
+/// Checks that the calling agent has work that needs what it requests. Returns the State that shows this.
 pub(crate) async fn authorize(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -110,7 +109,7 @@ pub(crate) fn store_message(authority: &Authority, store: &Store) -> Result<v1::
     })
 }
 
-/// The same for a store's copy, if it has one.
+/// Like `store_message`, for the store's copy, if it has one.
 pub(super) fn copy_message(
     authority: &Authority,
     state: &State,
@@ -120,7 +119,7 @@ pub(super) fn copy_message(
     copy.map(|copy| store_message(authority, copy)).transpose()
 }
 
-/// Encrypts a bucket's keys, which hold no line break.
+/// Encrypts a bucket's keys. They must contain no line break.
 pub(super) fn seal_keys(
     authority: &Authority,
     store: &Name,

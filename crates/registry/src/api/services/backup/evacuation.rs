@@ -1,4 +1,5 @@
-//! Starts, shows and cancels a group's drain, upgrade or recovery. Each call is about all its tenants, and needs the whole fleet's scope.
+//! Starts, shows and cancels a group's drain, upgrade or recovery. Each call affects all of the group's tenants, and
+//! needs fleet scope.
 
 use std::collections::BTreeMap;
 
@@ -170,7 +171,7 @@ pub(super) async fn cancel(
     Ok(v1::CancelEvacuationResponse { evacuation })
 }
 
-/// A dry run also tries each waiting tenant.
+/// Proposes an evacuation command. A dry run also simulates each waiting tenant.
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -330,7 +330,7 @@ impl BackupService for BackupHandler {
         lookup::check_short_text("tenant", &wire.tenant)?;
         let permit = self.fleet_permit(&call)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        // An existing tenant is passed on too: a repeated request then gets its first answer, and any other a refusal.
+        // Accept an existing tenant too: a retry then gets its stored response, and any other request is refused.
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
         let missing =
             || status::no_tenant(&format!("{} that was deleted and still has a backup", wire.tenant));
@@ -494,7 +494,7 @@ impl BackupHandler {
     }
 }
 
-/// A slug names an existing tenant before a deleted one.
+/// Finds a tenant by id or slug. An existing tenant takes precedence over a deleted one.
 fn find<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
     let existing = state.find_tenant(text).ok().map(|tenant| &tenant.id);
     existing.or_else(|| deleted::find(state, text))

@@ -13,7 +13,7 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
 use crate::{controllers, policy};
 
-/// Runs on a blocking thread: in a healthy fleet it looks at every tenant and finds none.
+/// Runs on a blocking thread, because in a healthy fleet it scans every tenant without filling a page.
 pub(super) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,

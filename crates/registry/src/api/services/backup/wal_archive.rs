@@ -27,7 +27,7 @@ pub(crate) async fn sync(
 ) -> Result<v1::SyncWalArchiveResponse, Status> {
     let agent = call.caller.agent().ok_or_else(|| denied("only an agent makes this call"))?;
     let news = convert::news_from_wire(wire)?;
-    // An older State may lack the store, and the agent would then discard WAL.
+    // Read linearizably: an older State may lack the store, and the agent would then discard WAL.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let group = state.group_of_agent(&agent).filter(|group| state.is_primary(group, &agent));
@@ -75,7 +75,7 @@ pub(crate) async fn get(
     Ok(v1::GetWalRepositoryResponse { repository: Some(repository(&ctx.node.authority, &state, &wanted)?) })
 }
 
-/// The passphrase is derived, so that the store and the key ring are enough to read the archive.
+/// An archive's store and passphrase. The passphrase is derived from the key ring, and is never stored.
 pub(super) fn repository(
     authority: &Authority,
     state: &State,

@@ -46,7 +46,7 @@ pub(crate) async fn create(
     grant.check_sees_all(tenants.iter().map(|tenant| &tenant.id))?;
     let permit = grant.permit(&state, source.tenant())?;
     let region = region.map_or_else(|| command::default_region(&state, &source), Ok);
-    // A repeated request has the same id, and so finds its stream and its secret again.
+    // Derive the stream's id from the request id, so that a retry finds the same stream and secret.
     let id = cdc::id_from(&(&**call.caller.id(), &wire.request_id));
     let spec = Spec {
         secrets: secrets.seal(&ctx.node.authority, &id)?,
@@ -70,7 +70,7 @@ pub(crate) async fn create(
     Ok(v1::CreateStreamResponse {
         signing_secret: secrets
             .transpose()?
-            // A retry does not get a secret that a rotation has made since.
+            // A retry must not get a secret from a later rotation.
             .filter(|secrets| secrets.made_by.is_none())
             .map(|secrets| secrets.signing_secret)
             .unwrap_or_default(),

@@ -125,7 +125,7 @@ fn stream_id(field: &str, text: &str) -> Result<StreamId, BadField> {
         .map_err(|_| BadField::new(field, "must be an id such as cdc_0123456789ab from `reeve cdc ls`"))
 }
 
-/// Also for a stream that the caller may not see.
+/// The error for an unknown stream, and for one that the caller may not see.
 fn not_found(id: &StreamId) -> Status {
     convert::refusal(&Refusal::StreamNotFound(id.to_string()))
 }

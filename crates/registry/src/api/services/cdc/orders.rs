@@ -16,12 +16,12 @@ use super::rules;
 use super::secrets::Secrets;
 use crate::authority::Authority;
 
-/// A response takes no further stream's rules beyond this size. The agent gets them in the next ones.
+/// Once a response has this size, it takes no more streams' rules. The agent gets those in later responses.
 const RULES_BYTES_MAX: usize = 2 << 20;
-/// Leaves space for the allowed hosts.
+/// The maximum size of all orders. It leaves space in the message for the allowed hosts.
 const ORDERS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (128 << 10);
 
-/// `reports` say which rules the agent has already.
+/// Builds the orders for a group's streams. `reports` show which rules the agent already has.
 pub(super) fn of_group(
     authority: &Authority,
     state: &State,
@@ -45,7 +45,7 @@ pub(super) fn of_group(
         if can_omit && reports.iter().any(is_known) {
             continue;
         }
-        // Release 0.2's limits leave space for all such streams, and its agents cannot wait for their rules.
+        // Always send the rules of a release 0.2 stream: its agents cannot get them later, and they always fit.
         let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
         let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);
@@ -88,7 +88,7 @@ fn without_rules(authority: &Authority, view: &View<'_>, now: Stamp) -> Result<v
     })
 }
 
-/// About as many as `add_rules` adds to an order.
+/// Roughly how many bytes `add_rules` adds to an order.
 fn rules_bytes(view: &View<'_>) -> usize {
     // Each name also has a tag and a length.
     let size = |tables: &[String], mask: Option<&[u8]>| cdc::rules_bytes(tables, mask) + 2 * tables.len();
@@ -131,8 +131,8 @@ fn last(authority: &Authority, id: &StreamId, ended: &Ended, now: Stamp) -> Resu
     })
 }
 
-/// Rules that let no column through. An agent that was downgraded a moment ago knows neither `rules_omitted` nor
-/// `end_reason`, and would take an order without rules for all rows, unmasked.
+/// Rules that let no column through. An agent that was just downgraded knows neither `rules_omitted` nor `end_reason`,
+/// and would treat an order without rules as an order to send all rows, unmasked.
 fn no_rows() -> Option<v1::MaskRules> {
     Some(v1::MaskRules::default())
 }

@@ -18,7 +18,7 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::controllers;
 use crate::policy::{self, RoleGrant};
 
-/// The names that a listing has of each stream's tables.
+/// The most table names listed for each stream.
 const LISTED_TABLES_MAX: usize = 200;
 
 pub(crate) async fn get(
@@ -78,7 +78,7 @@ pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bo
     }
 }
 
-/// A stream, or what is left of one that was refused lately.
+/// A stream, or the remaining record of one that was recently refused.
 pub(super) fn one(ctx: &HandlerContext, state: &State, id: &StreamId) -> Option<v1::Stream> {
     let found = all(ctx, state).into_iter().find(|(known, _)| known == id);
     let of_tenant = state.cdc.streams.get(id).map(|stream| &stream.definition);
@@ -147,7 +147,7 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
     }
 }
 
-/// Has the worst state and the greatest lag of its members. That lag is unknown if one member's is.
+/// A channel's stream, with the worst state and the greatest lag of its members. The lag is unknown if any member's is.
 fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_>)]) -> v1::Stream {
     let ordered = members.iter().filter(|(view, _)| view.is_ordered());
     let measured: Option<Vec<_>> = ordered.map(|(_, status)| status.with_lag()).collect();

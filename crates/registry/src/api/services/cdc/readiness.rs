@@ -1,4 +1,4 @@
-//! Adds to a stream's status which standbys could not continue it, from their last reports to the leader.
+//! Adds to a stream's status the standbys that could not continue it after a failover, based on their last reports.
 
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::replication::Role;
@@ -9,7 +9,7 @@ use reeve_domain::values::Name;
 use crate::api::context::HandlerContext;
 
 pub(super) fn amend<'a>(ctx: &HandlerContext, view: &View<'_>, mut status: Status<'a>) -> Status<'a> {
-    // The restart that such a stream waits for includes the standbys.
+    // A stream that awaits a restart needs no warning, because that restart includes the standbys.
     if view.group.members.len() == 1 || !view.is_ordered() || status.phase == Phase::AwaitingRestart {
         return status;
     }

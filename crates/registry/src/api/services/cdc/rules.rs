@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::api::status;
 
-/// What a cluster stores until all its nodes are upgraded.
+/// The size limit of stored rules until all nodes are upgraded from release 0.2.
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 
 /// Returns the names sorted, as "schema.table". A refusal names the position of the first bad one.
@@ -27,8 +27,8 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
     parse(field.to_owned(), names)
 }
 
-/// The rules as they are stored. Those of tables that are not named are kept if they fit, since a named table's parent
-/// and children need theirs. `tables` are sorted.
+/// Encodes the rules for storage. Rules for tables outside `tables` are kept if they fit, because a listed table's
+/// parent and children need theirs. `tables` must be sorted.
 pub(super) fn encode(
     rules: Option<&v1::MaskRules>,
     tables: &[String],

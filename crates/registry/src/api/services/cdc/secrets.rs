@@ -1,4 +1,4 @@
-//! The secrets of a stream, which State holds in one envelope.
+//! A stream's secrets, which the State holds as one encrypted value.
 
 use aws_lc_rs::hmac;
 use prost::Message;
@@ -16,7 +16,7 @@ use crate::api::request::sink::{self, SinkUrl};
 use crate::api::status;
 use crate::authority::Authority;
 
-/// A primary gets the credentials of all its streams in every message.
+/// Limits a stream's credentials, because every message to a primary carries those of all its streams.
 const CREDENTIALS_BYTES_MAX: usize = 32 << 10;
 
 /// The fields that release 0.3 added are left out while empty.
@@ -32,7 +32,7 @@ pub(super) struct Secrets {
     /// The signing secret from before the last rotation.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub former_secret: String,
-    /// The edit that made `signing_secret`, so that only a retry of it gets the secret again.
+    /// The edit that generated `signing_secret`. Only a retry of that edit gets the secret again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_by: Option<StreamId>,
 }
@@ -52,7 +52,7 @@ impl Secrets {
         }
     }
 
-    /// `id` is that of the definition.
+    /// Encrypts the secrets. `id` is the id of the stream's definition.
     pub(super) fn seal(&self, authority: &Authority, id: &StreamId) -> Result<Sealed, Status> {
         let plain = rmp_serde::to_vec_named(self).map(Zeroizing::new);
         let plain = plain.map_err(|error| status::internal("encoding a stream's secrets", &error))?;
@@ -94,7 +94,7 @@ impl Secrets {
         Ok(present.map(|(kind, _)| kind.to_owned()).collect())
     }
 
-    /// One for each tenant, so that a channel's consumer cannot link a person across tenants.
+    /// Derives a tenant's masking key. Each tenant has its own, so a consumer cannot link a person across tenants.
     pub(super) fn mask_key(&self, tenant: &TenantId) -> Vec<u8> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.mask_seed);
         hmac::sign(&key, tenant.as_str().as_bytes()).as_ref().to_vec()

@@ -29,7 +29,7 @@ pub(crate) async fn sync(
     }
     let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
     let agent = call.caller.agent().ok_or_else(denied)?;
-    // With an older State, the agent would run a stream that was removed.
+    // Read linearizably: with an older State, the agent would run a stream that was removed.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     led_by(&state, &agent)?;
@@ -43,10 +43,10 @@ pub(crate) async fn sync(
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
     let news = report::plan(&state, &agent, &observed, controllers::now(&state));
-    // Before the commit, so that a caller who finds its stream accepted also finds whether it waits for a restart.
+    // Store the reports first, so that a caller who sees the stream accepted also sees whether it awaits a restart.
     {
         let mut all = ctx.node.streams.lock();
-        // An agent reports every stream that it runs, so its earlier reports say nothing about the others.
+        // An agent reports every stream that it runs, so these reports replace all of its earlier ones.
         all.retain(|_, seen| seen.agent != agent);
         all.extend(observed);
         all.retain(|id, _| state.cdc.streams.contains_key(id));

@@ -28,7 +28,7 @@ use crate::policy::{self, Intent};
 const OVERLAP_MS: u64 = 24 * 3_600_000;
 const OVERLAP_MAX: Duration = Duration::from_millis(30 * OVERLAP_MS);
 
-/// A request whose fields are valid, whatever the stream has.
+/// A request whose fields were validated, but not yet checked against the stored stream.
 struct Request<'a> {
     wire: &'a v1::UpdateStreamRequest,
     url: Option<SinkUrl>,
@@ -37,7 +37,7 @@ struct Request<'a> {
     tables: Vec<String>,
     added: Vec<String>,
     removed: Vec<String>,
-    /// The same for a retry.
+    /// The edit's id. A retry has the same one.
     id: StreamId,
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn update(
     }
     let known = edit::definition(&state, &id).map_err(|refusal| convert::refusal(&refusal))?;
     let permit = grant.permit(&state, known.spec.source.tenant())?;
-    // A retry may not fit the stream that its first attempt has changed.
+    // Answer a retry from the stored response: it may not be valid for the stream that its first attempt changed.
     let first = state.requests.recall(call.caller.id(), &key).and_then(Result::ok);
     if let Some(first) = first.filter(|first| first.outcome.is_ok()) {
         return request.response(ctx, &state, &id, first.revision);
@@ -157,7 +157,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// A token is a password: one that was given for one host must not reach another.
+    /// The credentials after the edit. A token that was given for one host must not be sent to another.
     fn credentials(
         &self,
         stored: v1::SinkCredentials,
@@ -206,7 +206,7 @@ impl<'a> Request<'a> {
                 format!("the stream does not name {unknown}; `reeve cdc status -o json` lists its tables");
             return Err(BadField::new("remove_tables", why));
         }
-        // No names would mean all tables.
+        // Refuse an empty list, which would mean all tables.
         if tables.is_empty() {
             return Err(BadField::new("remove_tables", "no table would be left; remove the stream instead"));
         }

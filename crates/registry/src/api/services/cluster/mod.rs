@@ -129,7 +129,7 @@ impl ClusterService for ClusterHandler {
             }
             return Ok(Response::new(removed));
         }
-        // Hold the permit until the response: two nodes that can each be spared may not both be removable.
+        // Hold the permit until the response, to serialize removals: two that are each safe may not be safe together.
         let removal_permit = match wire.validate_only {
             true => None,
             false => Some(self.ctx.removal_permit(&call).await?),
@@ -223,8 +223,8 @@ impl ClusterService for ClusterHandler {
 }
 
 impl ClusterHandler {
-    /// Removes a rejoined node's former id from the membership, as an admin would. The id stays while the other nodes
-    /// need its vote, and the response shows that.
+    /// Removes a rejoined node's former id from the membership, as an admin would. If the other nodes still need its
+    /// vote, the id stays, and the join's response lists it.
     async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),

@@ -13,11 +13,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::NodeContext;
 use crate::audit_log::presence::{Fault, Probe};
 
-/// For all reads of one call.
+/// The total timeout for the reads of one call.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL: usize = 32;
 
-/// What was not found intact.
+/// The objects that are lost or could not be checked.
 pub(super) struct Faults {
     checkpoints: Option<Fault>,
     members: BTreeMap<Name, Fault>,
@@ -78,7 +78,7 @@ async fn fault_by(deadline: Instant, read: impl Future<Output = Result<(), Fault
     timeout_at(deadline, read).await.unwrap_or_else(|_| Err(late())).err()
 }
 
-/// The evidence names the worst observation first.
+/// Adds a fault to the checks of this name. Their evidence lists the worst observation first.
 fn amend(checks: &mut [Check], name: &str, fault: Option<&Fault>) {
     let (outcome, why) = match fault {
         Some(Fault::Lost(why)) => (Outcome::Failed, why),

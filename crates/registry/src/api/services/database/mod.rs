@@ -26,7 +26,7 @@ pub(crate) struct DatabaseHandler {
     pub ctx: HandlerContext,
 }
 
-/// Which findings are asked for.
+/// Selects findings.
 struct FindingFilter {
     tenant: Option<TenantId>,
     /// The tenant's group. Findings about the whole group concern the tenant too.

@@ -25,7 +25,7 @@ const SUBJECTS_MAX: usize = 64;
 const CLAIM_BYTES_MAX: usize = 512;
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
-/// There is no request id, because only the first answer could hold the secret.
+/// Creates a token. The call has no request id, because the secret is not stored and so cannot be returned again.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

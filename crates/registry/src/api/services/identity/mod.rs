@@ -106,7 +106,7 @@ async fn tenants(
     Ok(tenants)
 }
 
-/// 256 random bits after a prefix, and the hash of the whole text.
+/// Generates a secret from a prefix and 256 random bits. Returns it with its hash.
 fn new_secret(ctx: &HandlerContext, prefix: &str) -> Result<(Zeroizing<String>, Hash), Status> {
     let random = ctx.node.authority.new_password();
     let random = random.map_err(|error| status::internal("creating a secret", &error))?;
@@ -115,7 +115,7 @@ fn new_secret(ctx: &HandlerContext, prefix: &str) -> Result<(Zeroizing<String>, 
     Ok((secret, hash))
 }
 
-/// The state machine checks the range: a lifetime is never shortened silently.
+/// Parses a lifetime without capping it. The state machine refuses one that is out of range.
 fn ttl_ms(wire: Option<&prost_types::Duration>, default_ms: u64) -> Result<u64, BadField> {
     let ttl = parse::length("ttl", wire, Duration::from_millis(default_ms), Duration::MAX)?;
     Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))

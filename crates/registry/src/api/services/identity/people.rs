@@ -1,4 +1,4 @@
-//! People's names and addresses, and what a revoked person may still hold.
+//! Manages people's names and addresses, and lists the access that a revoked person may still have.
 
 use reeve_convert::{self as convert, time};
 use reeve_domain::access::identity::profile::{self, Profile};
@@ -60,8 +60,8 @@ pub(super) async fn update(
     })
 }
 
-/// The live tokens that a principal created, and the same person's other identities. Applications may depend on the
-/// tokens, so an admin decides about each.
+/// The valid tokens that a principal created, and the same person's other identities. They are not revoked
+/// automatically, because applications may depend on the tokens.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
     let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);

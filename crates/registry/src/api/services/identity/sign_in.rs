@@ -1,5 +1,5 @@
-//! Starts sessions: by a single-use link, or by single sign-on from a terminal or a browser. Ends those that the
-//! provider withdraws.
+//! Starts sessions, with a single-use link or with single sign-on from a terminal or a browser. Also ends sessions that
+//! the provider withdraws.
 
 use reeve_convert::{self as convert, time};
 use reeve_domain::access::identity::provider_session::{self, ProviderSession, Withdraw};
@@ -59,7 +59,7 @@ pub(super) async fn redeem_link(
     let link_hash = digest::of_bytes(&[wire.token.as_bytes()]);
     let is_open =
         |state: &State| session::find(state, Kind::Link, &link_hash, controllers::now(state)).is_some();
-    // A guess must not cost a log entry.
+    // Check the link before proposing, so that a wrong guess writes no log entry.
     let state = ctx.state_with(call, is_open).await?;
     if !is_open(&state) {
         return Err(bad_link());
@@ -83,7 +83,7 @@ pub(super) async fn start_device(
     _: v1::StartDeviceSignInRequest,
 ) -> Result<v1::StartDeviceSignInResponse, Status> {
     let (verifier, _) = super::new_secret(ctx, "")?;
-    // A node of an earlier release could not finish the flow.
+    // Use PKCE only once all nodes are upgraded, because an older node could not finish such a flow.
     let verifier = (ctx.state().cluster.version >= version::RELEASE_0_3).then_some(verifier.as_str());
     let code = provider(ctx).await?.start_device(verifier).await?;
     Ok(v1::StartDeviceSignInResponse {
@@ -103,7 +103,7 @@ pub(super) async fn finish_device(
     parse::csr("csr_pem", &wire.csr_pem)?;
     check_code("token", &wire.token)?;
     let provider = provider(ctx).await?;
-    // The provider answers only once, so find out first whether the session could be stored.
+    // The provider issues its tokens only once, so first check that there is a quorum to store the session.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let confirmed = match provider.poll_device(&wire.token).await? {
         DevicePoll::Approved(confirmed) => *confirmed,
@@ -146,7 +146,7 @@ pub(super) async fn finish_browser(
     wire: v1::FinishBrowserSignInRequest,
 ) -> Result<v1::FinishBrowserSignInResponse, Status> {
     let flow = code_flow(ctx, &wire.token)?;
-    // The state of an empty secret is known to everyone, and a browser without the cookie would match it.
+    // Refuse an empty secret: anyone can compute its OAuth state, and a browser without the cookie would match it.
     if wire.token.is_empty() || flow.state() != wire.state {
         return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }
@@ -227,7 +227,7 @@ async fn admit(
         Ok(role) => return Ok((id, *role)),
     };
     if sso::known_principal(state, &account.person.subject).is_some() {
-        // Admission records the refusal as an anonymous caller's, which a search for the person does not find.
+        // Record the refusal under the person's id. Admission records it as anonymous, where a search would miss it.
         policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
         let withdrawal = Withdraw::all(state, &id, why.clone(), account.role.is_err());
         let is_news = withdrawal.is_refused && !state.identities.refused.contains_key(&id);
@@ -304,7 +304,7 @@ impl From<Error> for Status {
                 let message = format!("the identity provider cannot be used: {why}");
                 error::status(Reason::SsoUnavailable, message, &[])
             }
-            // The caller is anonymous, so addresses and file names stay in the log.
+            // The caller is anonymous, so only this node's log gets the details, such as addresses and file names.
             Error::Unavailable(why) => {
                 tracing::warn!(error = %why, "the identity provider cannot be used");
                 let message = "the identity provider cannot be used; try again later, or see this node's log";

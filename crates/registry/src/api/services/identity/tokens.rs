@@ -16,7 +16,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// There is no request id, because only the first answer could hold the secret.
+/// Creates a token. The call has no request id, because the secret is not stored and so cannot be returned again.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

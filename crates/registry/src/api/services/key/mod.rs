@@ -1,4 +1,4 @@
-//! KeyService: lists the keys, and stages changes of the ring. The node that takes a call asks the provider.
+//! KeyService: lists the keys, and stages changes of the key ring. The node that receives a call contacts the provider.
 
 mod list;
 mod stores;
@@ -35,7 +35,7 @@ pub(crate) struct KeyHandler {
     pub ctx: HandlerContext,
 }
 
-/// What every request for a change has.
+/// The fields that all change requests share.
 struct Common {
     key: Key,
     reason: String,
@@ -112,7 +112,7 @@ impl KeyService for KeyHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
         let subject = wire.provider.as_ref().map(provider_subject).unwrap_or_default();
-        // The former provider can still open the old copies of the ring, and so every key in them.
+        // Add a new root key too, because the former provider can still decrypt old copies of the ring.
         let edit =
             Edit { add: vec![Kind::Root], provider: Some(provider(wire.provider)?), ..Edit::default() };
         let state = self.read(&call).await?;
@@ -206,7 +206,7 @@ impl KeyHandler {
         Ok(state)
     }
 
-    /// Whoever chooses the provider or the recovery key can read every backup. An admin's certificate is not enough.
+    /// Requires proof of the root key, because choosing the provider or the recovery key gives access to every backup.
     fn check_proof(&self, state: &State, subject: &str, proof: &[u8]) -> Result<(), Status> {
         let expected = current_ring(&self.ctx, state)?.proof(subject);
         let why = "was not made with the current root key; if the keys changed a moment ago, try again";
@@ -256,7 +256,7 @@ fn current_ring(ctx: &HandlerContext, state: &State) -> Result<Arc<KeyRing>, Sta
     }
 }
 
-/// For work that reads all of State, or may call the provider.
+/// Runs work on a blocking thread, if it reads the whole State or may call the provider.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
@@ -264,13 +264,14 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| status::internal("working with keys", &error))
 }
 
-/// Opens or rewraps a tenant's key object. `Ok(None)`: it is damaged or another cluster's. An error may pass.
+/// Runs `work` on a tenant's key object. Returns `Ok(None)` if the object is damaged or another cluster's, and an error
+/// if a retry may succeed.
 pub(super) fn with_object<T>(
     first_id: &str,
     object: &[u8],
     work: impl FnOnce() -> Result<T, Error>,
 ) -> Result<Option<T>, String> {
-    // Two clusters may share a provider.
+    // Check the ring's id: two clusters may share a provider, which would then decrypt the other's objects too.
     if reeve_keys::tenant_key::ring_of(object).is_some_and(|ring| ring.first != first_id) {
         return Ok(None);
     }

@@ -1,4 +1,4 @@
-//! Has one agent for each backup store write the current ring there, and encrypt its tenants' key objects again.
+//! Assigns one agent to each backup store, to write the current key ring there and re-encrypt its tenants' key objects.
 
 use reeve_domain::backup::{Store, wal_archive};
 use reeve_domain::cluster::keys::{self, Order, Ring};

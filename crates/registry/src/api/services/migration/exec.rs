@@ -70,7 +70,7 @@ pub(super) async fn start(
         _ => return Err(BadField::new("jobs", "must be 1 to 64").into()),
     };
     let template = wire.template.as_ref().map(convert::template_from_wire).transpose()?;
-    // A dry run comes before the template is built.
+    // A dry run happens before the template is built, so it uses a placeholder file.
     let placeholder = wire.validate_only.then(|| File {
         path: String::new(),
         checksum: String::new(),
@@ -100,7 +100,7 @@ pub(super) async fn start(
     rollouts::propose(ctx, call, order, key, wire.validate_only).await
 }
 
-/// Such a name needs no quotes in a command that a message suggests.
+/// Allows only names that need no quoting, because messages include them in suggested commands.
 fn check_word(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+/:@".contains(c);
     let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());

@@ -28,7 +28,7 @@ use crate::{controllers, policy};
 
 const PER_INSTANCE_DEFAULT: u32 = 4;
 const SOAK_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// Regions, and canaries, that one request may name.
+/// The most regions, and the most canaries, that one request may name.
 const NAMED_MAX: usize = 256;
 const TENANTS_SHOWN_MAX: usize = 200;
 

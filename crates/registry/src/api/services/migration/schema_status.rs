@@ -19,7 +19,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::policy;
 
-/// A tenant's differences can take 10 KiB.
+/// Pages are small, because one tenant's differences can take 10 KiB.
 const PAGE_SIZE_MAX: u32 = 200;
 
 pub(super) async fn get(

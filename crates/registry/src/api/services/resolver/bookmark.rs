@@ -1,7 +1,7 @@
 //! Computes the staleness that a watch stream reports in its bookmarks.
 //!
-//! A view's age applies to the whole view, and a stream may lag behind it: until the stream reaches the view's
-//! revision, its own age is unknown.
+//! This node knows the age of its view of the State, but a stream may lag that view. The stream's age is known only
+//! once it has reached the view's revision.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Bookmarks {
         Some(now.saturating_duration_since(as_of))
     }
 
-    /// Whether a bookmark was sent without an age that is known now.
+    /// Whether a bookmark was sent without an age, and the age is now known.
     pub(super) fn is_owed(&self, cursor: Revision) -> bool {
         self.ahead.is_some_and(|ahead| ahead.revision <= cursor)
     }
@@ -50,31 +50,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_delivered_is_never_called_younger_than_it_is() {
+    fn a_streams_age_is_never_understated() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let view = |revision, as_of| ViewPosition { revision: Revision(revision), as_of: Some(at(as_of)) };
         let age = |ms| Some(Duration::from_millis(ms));
         let mut bookmarks = Bookmarks::default();
-        assert_eq!(bookmarks.age(Revision(7), view(7, 100), at(150)), age(50), "all is delivered");
+        assert_eq!(bookmarks.age(Revision(7), view(7, 100), at(150)), age(50), "the stream has caught up");
 
-        // The view holds 9, of which 8 and 9 are not delivered yet.
+        // The view is at revision 9, but the stream has not delivered 8 and 9 yet.
         assert_eq!(bookmarks.age(Revision(7), view(9, 200), at(200)), None);
         assert_eq!(bookmarks.age(Revision(8), view(12, 300), at(300)), None);
         assert!(!bookmarks.is_owed(Revision(8)) && bookmarks.is_owed(Revision(9)));
         assert_eq!(
             bookmarks.age(Revision(9), view(20, 390), at(400)),
             age(200),
-            "as old as the view that was reached"
+            "the stream has the age of the view that it has reached"
         );
-        assert!(!bookmarks.is_owed(Revision(9)), "it was told");
+        assert!(!bookmarks.is_owed(Revision(9)), "the age was already sent");
         assert_eq!(bookmarks.age(Revision(9), view(20, 390), at(400)), None);
         assert_eq!(bookmarks.age(Revision(20), view(20, 500), at(500)), age(0));
         assert!(!bookmarks.is_owed(Revision(20)));
     }
 
     #[test]
-    fn what_nobody_knows_is_not_told() {
+    fn an_unknown_age_is_not_reported() {
         let now = Instant::now();
         let view = ViewPosition { revision: Revision(7), as_of: None };
         assert_eq!(Bookmarks::default().age(Revision(7), view, now), None);

@@ -1,6 +1,6 @@
 //! Caches recently encoded resolutions, because the processes of a service request the same tenants.
 //!
-//! An entry is reused only if State's claims, groups and tenant are the same objects that it was built from, so it
+//! An entry is reused only while the State still shares the claims, groups and tenant that it was built from, so it
 //! equals a fresh result. Authorization is not cached: it is checked on each call.
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use reeve_domain::group::Group;
 use reeve_domain::values::{Claim, Name};
 use reeve_domain::{State, Tenant, TenantId};
 
-/// The cache is cleared at this many entries. Each takes about 500 bytes; one with dozens of claims is not cached, so
+/// The cache is cleared at this many entries. Each takes about 500 bytes. Entries over `BYTES_MAX` are not cached, so
 /// the total is at most 16 MB.
 const KEPT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 1 << 10;
@@ -33,7 +33,7 @@ struct CacheContents {
 
 struct CachedResolution {
     id: TenantId,
-    /// Weak, so that it prevents reuse of the tenant's address without keeping its keys in memory.
+    /// Compared by pointer. A weak reference keeps the allocation from being reused, but not the tenant's keys alive.
     tenant: Weak<Tenant>,
     bytes: Bytes,
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_sent_again_until_anything_that_it_was_made_of_is_touched() {
+    fn an_entry_is_reused_until_one_of_its_inputs_changes() {
         let (state, encoded, question, id) = kept();
         let after = |change: &dyn Fn(&mut State)| {
             let mut later = state.clone();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_of_a_later_state_does_not_bring_older_answers_back() {
+    fn caching_from_a_newer_state_does_not_revive_stale_entries() {
         let (mut state, encoded, question, id) = kept();
         state.groups.clear();
         let other = (question.0.clone(), "dmz".to_owned());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_so_many_are_kept_and_no_large_one() {
+    fn the_number_and_the_size_of_entries_are_limited() {
         let (state, encoded, (claim, _), id) = kept();
         let large = (claim.clone(), "large".to_owned());
         encoded.keep(&state, large.clone(), id.clone(), vec![0; BYTES_MAX + 1].into());

@@ -170,7 +170,7 @@ fn open(
         PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
-        // It was active one version ago. Both logins of a new tenant have version 1.
+        // This login was active one version ago. Both logins of a new tenant have version 1.
         PasswordChoice::Resting => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };

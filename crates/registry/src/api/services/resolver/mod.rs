@@ -28,9 +28,9 @@ use crate::policy;
 use cache::ResolutionCache;
 use provider_ca::SentCas;
 
-/// Claims in one batch.
+/// The most claims in one batch.
 const BATCH_MAX: usize = 1_000;
-/// Bytes of providers' CAs in one batch. Clients accept a response of 16 MiB.
+/// The most bytes of providers' CAs in one batch. Clients accept a response of 16 MiB.
 const BATCH_CA_BYTES_MAX: usize = 12 << 20;
 const KNOWN_CA: &str = "known_ca_pem_sha256";
 
@@ -47,7 +47,7 @@ impl ResolverHandler {
         ResolverHandler { ctx, server_ca: ServerCaCache::default(), encoded: ResolutionCache::default() }
     }
 
-    /// Whether the CA that a caller has named is this one.
+    /// Whether the caller already has this CA, judging by the hash that it sent.
     fn is_known(&self, state: &State, trust: &Trust, known: Option<Hash>) -> bool {
         match trust {
             Trust::Cluster => self.server_ca.unless_known(trust.pem(state), known).is_empty(),

@@ -1,4 +1,4 @@
-//! Decides which resolutions of one stream or batch carry a provider's CA, which can be hundreds of times their size.
+//! Decides which resolutions of a stream or batch include a provider's CA, which can be far larger than they are.
 
 use std::collections::HashSet;
 

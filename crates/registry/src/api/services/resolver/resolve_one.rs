@@ -71,8 +71,8 @@ impl UnaryHandler for ResolverHandler {
 }
 
 impl ResolverHandler {
-    /// Builds a resolution without its CA, and the explanation. Caches it only if no authorized caller would be
-    /// refused, whatever the request's options.
+    /// Builds a resolution without its CA, and the explanation. Caches the resolution only if every authorized caller
+    /// would get it, whatever the request's options.
     fn resolve_uncached(
         &self,
         reading: &StateRead,

@@ -41,7 +41,7 @@ use reeve_consensus::mutant::Mutant;
 const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
 const BOOKMARK_MIN: Duration = Duration::from_millis(100);
 const BOOKMARK_MAX: Duration = Duration::from_secs(60);
-/// The most messages queued for sending. Beyond that the cursor waits in the hub, which uses no more memory.
+/// The most messages queued for sending. Further changes stay in the hub's shared window, at no cost in memory.
 const QUEUE_MAX: usize = 64;
 /// Tenants listed between two yields to other tasks.
 const CHUNK: usize = 256;
@@ -50,8 +50,8 @@ const LISTING_STALL: Duration = Duration::from_secs(5);
 const LISTING_MAX: Duration = Duration::from_secs(120);
 /// How long to wait for this node to catch up. Another node may be up to date already.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of providers' CAs in one delta. A delta cannot be split, and by default gRPC clients refuse a message of over
-/// 4 MiB, also each time that they resume.
+/// The most bytes of providers' CAs in one delta. A delta cannot be split, and gRPC clients by default refuse a message
+/// over 4 MiB. They would then fail on the same delta each time they resume.
 const DELTA_CA_BYTES_MAX: usize = 2 << 20;
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
@@ -65,9 +65,9 @@ pub(super) struct Watcher {
     bookmark_every: Duration,
     /// The principal's revision when the stream began. Changed rights need a new listing.
     rev: u64,
-    /// The version of the policies that can hide tenants from the watcher. Another one needs a new listing too.
+    /// The version of the policies that can hide tenants from the watcher. If it changes, a new listing is needed.
     policies: Option<(u64, Option<u64>)>,
-    /// The tenants that the watcher has, if policies can hide some.
+    /// The tenants sent to the watcher. Tracked only if policies can hide some.
     sent: Mutex<HashSet<TenantId>>,
     cas: Mutex<SentCas>,
 }
@@ -84,7 +84,7 @@ enum StreamEnd {
 }
 
 impl StreamEnd {
-    /// Why the watcher has to begin again, if it has to.
+    /// The metric label for why the watcher must resynchronize, if it must.
     fn resyncs(&self) -> Option<&'static str> {
         match self {
             StreamEnd::Left | StreamEnd::Refused(_) => None,
@@ -168,7 +168,7 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
-                // It is not known which tenants the policies let the watcher see earlier.
+                // Do not resume if policies apply or have changed: it is unknown which tenants the watcher has.
                 let state = self.ctx.state();
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
@@ -198,7 +198,7 @@ impl Watcher {
                 // Fires only when no batch is pending, so the stream has seen every published change.
                 _ = ticks.tick() => Some(own(self.bookmark(cursor, &mut marks)?)),
             };
-            // Every resolution carries the roots, so the watcher must list them all again.
+            // Every resolution includes the root certificates, so a change of roots needs a new listing.
             let roots_changed = self.ctx.state().ca.roots_changed;
             if roots_changed > began {
                 return Err(StreamEnd::Again(roots_changed));
@@ -296,7 +296,8 @@ impl Watcher {
         Ok(own.map(|message| WatchFrame::Own(Box::new(message))))
     }
 
-    /// Fails only if the providers' CAs would make the delta too large. A listing has one message for each tenant.
+    /// Builds the caller's delta. If providers' CAs would make it too large, it ends the stream and forces a new
+    /// listing, which sends each tenant in its own message.
     fn seen(
         &self,
         batch: &Batch,
@@ -318,7 +319,7 @@ impl Watcher {
                     }
                     delta.changed.push(shown(resolution, &self.network, ca));
                 }
-                // A change of its labels or region has hidden it.
+                // A change of the tenant's labels or region has hidden it from this watcher.
                 Event::Resolves(resolution) if self.sent.lock().remove(&resolution.tenant) => {
                     delta.removed_tenant_ids.push(resolution.tenant.to_string());
                 }
@@ -334,7 +335,7 @@ impl Watcher {
     }
 
     fn bookmark(&self, cursor: Revision, marks: &mut Bookmarks) -> Result<watch_response::Event, StreamEnd> {
-        // Read the clock first, so that a pause between the two reads overstates the view's age.
+        // Read the clock first, so that a pause between the two reads can only overstate the view's age.
         let now = Instant::now();
         let reading = self.ctx.stale();
         self.authorize_role(&reading.state)?;

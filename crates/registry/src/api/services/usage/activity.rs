@@ -25,7 +25,7 @@ use crate::api::status;
 use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
-/// Agents call every second. A forwarded call has five in all.
+/// How long to wait for agents, which poll every second. A forwarded call times out after five seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for the response to reach the caller.
 const MARGIN: Duration = Duration::from_millis(300);
@@ -48,7 +48,7 @@ pub(super) async fn get(
     let mut answers = Vec::new();
     for member in group.servers(&state) {
         let question = v1::ActivityQuestion { tenant_id: tenant.id.to_string(), ..Default::default() };
-        // A new leader has no heartbeats yet, so a missing one alone does not show that waiting is useless.
+        // A new leader has no heartbeats yet, so a missing heartbeat alone does not mean that the agent is down.
         let is_silent = !liveness.hears(&member.name, wall())
             && (liveness.agents.contains_key(&member.name) || state.is_silent(&member.name));
         let is_primary = member.name == group.primary;
@@ -73,7 +73,7 @@ pub(super) async fn get(
     Ok(v1::GetActivityResponse { members: join_all(answers).await })
 }
 
-/// For a member that does not log slow statements although its group does.
+/// The result for a member that does not log slow statements, although its group is set to.
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
@@ -82,7 +82,7 @@ fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     }
 }
 
-/// Why the answer of a group's primary has no tables.
+/// Explains why the primary's answer lists no tables.
 fn tables_not_checked(primary: &Member) -> v1::LargestTables {
     let why = match primary.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY) {
         true => "it does not run as the primary at the moment",
@@ -111,7 +111,7 @@ pub(super) async fn cancel(
         }
     }
     let Some(state) = state_if_leader(ctx, call).await? else {
-        // A second attempt could cancel the session's next statement.
+        // Never retry: a second attempt could cancel the session's next statement.
         return ctx.at_leader_once(call, wire).await;
     };
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
@@ -122,7 +122,7 @@ pub(super) async fn cancel(
     let Some(member) = group.members.iter().find(|member| member.name == *name) else {
         return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
     };
-    // An older agent would ignore the times, and signal whichever session has the pid.
+    // An older agent would ignore the start times, and signal whichever session has the pid.
     if let Some((field, _)) = starts.into_iter().find(|(_, start)| start.is_some())
         && !member.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY)
     {
@@ -170,7 +170,7 @@ pub(super) async fn cancel(
     Ok(v1::CancelSessionResponse { member: answer.member })
 }
 
-/// The errors pass through the leader's memory, and are stored nowhere.
+/// Reads a tenant's recent errors from its agents. They pass through the leader's memory, and are not stored.
 pub(super) async fn read_errors(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -233,10 +233,10 @@ pub(super) async fn read_errors(
     Ok(v1::ReadErrorsResponse { members: answers.await.into_iter().map(of_member).collect() })
 }
 
-/// Whose errors are read.
+/// The database whose errors are read.
 struct Subject<'a> {
     database: &'a TenantId,
-    /// The tenant whose rows they may quote. Its policies apply, and its audit log records the call.
+    /// The tenant whose rows the errors may quote. Its policies apply, and its audit log records the call.
     owner: &'a TenantId,
     group: &'a Name,
 }

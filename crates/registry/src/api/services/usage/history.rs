@@ -1,4 +1,4 @@
-//! Asks agents for the last 24 hours of a tenant's or a group's load, merges their answers, and adds the marks.
+//! Fetches the last 24 hours of a tenant's or a group's load from agents, merges it, and marks notable events in it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub(super) async fn get(
         }
     };
 
-    // A spare agent is asked too: it may have been the acting one.
+    // Ask spare agents too: one of them may have been the acting agent earlier.
     let (mut members, mut answers) = (Vec::new(), Vec::new());
     for name in groups {
         for member in state.groups.get(name).map_or(&[][..], |group| &group.members[..]) {

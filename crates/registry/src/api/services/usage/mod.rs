@@ -163,7 +163,7 @@ async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Op
     Ok(ctx.node.consensus.is_leader().then_some(state))
 }
 
-/// Until then, the leader may run a release that does not know these calls.
+/// Refuses the call until all nodes are upgraded, because an older leader would not know it.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     let needs = match call.rpc {
         reeve_proto::Rpc::UsageGetLoadHistory | reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,

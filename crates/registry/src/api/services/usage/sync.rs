@@ -27,7 +27,7 @@ pub(super) async fn sync(
     }
     let mut response = v1::SyncUsageResponse::default();
     if let Some(report) = &wire.report {
-        // With an older State, the agent would apply a former limit again.
+        // Read linearizably: with an older State, the agent would apply a former limit again.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let removed = || reeve_convert::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
         let group = state.group_of_agent(&agent).ok_or_else(removed)?;

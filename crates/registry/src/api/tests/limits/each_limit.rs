@@ -25,7 +25,7 @@ const ANN: &str = ADMIN;
 /// Exceeds one limit, and returns the error.
 type ExceedLimit = for<'a> fn(&'a TestNode) -> Pin<Box<dyn Future<Output = Status> + 'a>>;
 
-/// A call that is under way until what is returned is dropped: its body never ends.
+/// A call whose request body never ends, so it stays in progress until this is dropped.
 struct PendingCall {
     _task: tokio::task::JoinHandle<Result<(), Status>>,
     _body: mpsc::Sender<v1::ResolveRequest>,
@@ -62,7 +62,7 @@ async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
     let refused = held.iter_mut().map(|(_, receiver)| Box::pin(receiver.recv()));
     let (first, _, _) =
         tokio::time::timeout(TIMEOUT, futures::future::select_all(refused)).await.expect("none was refused");
-    first.expect("the call ended otherwise")
+    first.expect("the call ended without a refusal")
 }
 
 /// Starts three enrollments whose bodies never complete.
@@ -97,7 +97,7 @@ async fn service(world: &TestNode, name: &str) -> Channel {
     enrol(world, v1::Role::Service, name, &[]).await
 }
 
-/// A session that stays open: its first message does not come.
+/// Opens a session that stays open, because its first message is never sent.
 async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Status> {
     let (up, requests) = mpsc::channel(1);
     tokio::spawn(async move { up.closed().await });
@@ -109,7 +109,7 @@ async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Sta
 async fn second_connection(first: Channel, second: Channel) -> Status {
     regions(first.clone()).await.unwrap();
     let refused = regions(second).await.unwrap_err();
-    regions(first).await.expect("the first one goes on");
+    regions(first).await.expect("the first connection still works");
     refused
 }
 
@@ -128,7 +128,7 @@ fn rates(rates: impl FnOnce(&mut Rates, Rate)) -> Limits {
 }
 
 #[tokio::test]
-async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back() {
+async fn each_limit_refuses_with_its_name_and_a_retry_delay() {
     let cases: Vec<(&str, Limits, ExceedLimit)> = vec![
         ("limits.calls", of(|l| l.calls = 2), |world| {
             Box::pin(async move {
@@ -157,7 +157,7 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
             Box::pin(async move {
                 let _first = watch_health(ann(world)).await.unwrap();
                 let refused = watch_health(ann(world)).await.unwrap_err();
-                watch_health(world.channel_as_nobody()).await.expect("another caller's");
+                watch_health(world.channel_as_nobody()).await.expect("another caller has its own limit");
                 refused
             })
         }),
@@ -165,7 +165,7 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
             Box::pin(async move {
                 let _first = watch(world.channel_as(ANN)).await.unwrap();
                 let refused = watch(world.channel_as(ANN)).await.unwrap_err();
-                watch(service(world, "other").await).await.expect("another principal's");
+                watch(service(world, "other").await).await.expect("another principal has its own limit");
                 refused
             })
         }),
@@ -221,7 +221,7 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
                 let held = world.channel_as_nobody();
                 drop(regions(held.clone()).await);
                 loop {
-                    // The first connection may not be closed yet, or be closed already.
+                    // The server may or may not have closed the first connection yet.
                     let refused = regions(world.channel_as_nobody()).await.unwrap_err();
                     drop(regions(held.clone()).await);
                     if reason(&refused) != "UNAUTHENTICATED" {
@@ -299,7 +299,7 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_too_large_is_told_how_much_is_right() {
+async fn the_error_for_an_oversized_request_states_the_limit() {
     let world = TestNode::with_limits(of(|l| l.request_bytes = 10_000)).await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ANN));
     let large = v1::ResolveRequest { claim: slug("x"), network: "n".repeat(10_000), ..Default::default() };
@@ -317,7 +317,7 @@ async fn a_request_that_is_too_large_is_told_how_much_is_right() {
 }
 
 #[tokio::test]
-async fn what_ends_makes_room() {
+async fn a_finished_call_frees_its_permit() {
     let world = TestNode::with_limits(of(|l| (l.streams, l.calls) = (1, 1))).await;
     let ann = world.channel_as(ANN);
     for _ in 0..3 {
@@ -328,13 +328,13 @@ async fn what_ends_makes_room() {
         while watch(ann.clone()).await.is_err() {}
         tokio::time::timeout(TIMEOUT, async { while watch(ann.clone()).await.is_err() {} })
             .await
-            .expect("a place");
+            .expect("the permit was not freed");
         regions(ann.clone()).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn half_open_handshakes_are_dropped_and_keep_nobody_out() {
+async fn half_open_handshakes_time_out_and_block_no_client() {
     let world =
         TestNode::with_limits(of(|l| (l.handshakes, l.handshakes_per_address, l.handshake_ms) = (1, 1, 300)))
             .await;
@@ -345,14 +345,14 @@ async fn half_open_handshakes_are_dropped_and_keep_nobody_out() {
     for mut tcp in half_open {
         let mut responses = Vec::new();
         let closed = tcp.read_to_end(&mut responses);
-        drop(tokio::time::timeout(TIMEOUT, closed).await.expect("it stays open"));
+        drop(tokio::time::timeout(TIMEOUT, closed).await.expect("the connection was not closed"));
         assert!(responses.is_empty());
     }
     regions(world.channel_as(ANN)).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_connects_and_says_nothing_takes_no_turn_and_makes_room_for_the_next() {
+async fn silent_connections_hold_no_handshake_permit_and_the_oldest_is_evicted() {
     let world = TestNode::with_limits(of(|l| {
         (l.handshakes, l.handshakes_per_address, l.handshake_ms) = (1, 1, 600_000);
         l.connections_silent = 4;
@@ -363,20 +363,23 @@ async fn who_connects_and_says_nothing_takes_no_turn_and_makes_room_for_the_next
         silent.push(TcpStream::connect(world.address).await.unwrap());
     }
     let ann = world.channel_as(ANN);
-    tokio::time::timeout(TIMEOUT, regions(ann.clone())).await.expect("they keep it out").unwrap();
+    tokio::time::timeout(TIMEOUT, regions(ann.clone()))
+        .await
+        .expect("silent connections blocked a client")
+        .unwrap();
     // With the active connection there were five, so the first was closed.
     let first = silent[0].read_u8();
-    let closed = tokio::time::timeout(TIMEOUT, first).await.expect("it stays open");
+    let closed = tokio::time::timeout(TIMEOUT, first).await.expect("the oldest was not closed");
     assert!(closed.is_err());
     for still in &silent[1..] {
         let nothing = still.try_read(&mut [0]).unwrap_err();
-        assert_eq!(nothing.kind(), std::io::ErrorKind::WouldBlock, "it makes room for nobody");
+        assert_eq!(nothing.kind(), std::io::ErrorKind::WouldBlock, "only the oldest is closed");
     }
     regions(ann).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
+async fn http2_queues_streams_beyond_the_limit_of_a_connection() {
     let world = TestNode::with_limits(of(|l| l.streams_per_connection = 1)).await;
     let one = world.channel_as(ANN);
     let first = watch(one.clone()).await.unwrap();
@@ -385,16 +388,16 @@ async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
     for _ in 0..20 {
         tokio::select! {
             biased;
-            _ = &mut second => panic!("it went past the first stream"),
+            _ = &mut second => panic!("the second call exceeded the stream limit"),
             response = regions(other.clone()) => response.unwrap(),
         }
     }
     drop(first);
-    tokio::time::timeout(TIMEOUT, second).await.expect("its turn").unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, second).await.expect("the queued call never ran").unwrap().unwrap();
 }
 
 #[test]
-fn every_limit_is_written_down_with_its_default() {
+fn the_limits_page_lists_every_limit_with_its_default() {
     let page = reeve_local::docs::read("reference/limits.md").unwrap();
     let defaults = toml::Table::try_from(Config::default().limits).unwrap();
     let mut missing = Vec::new();

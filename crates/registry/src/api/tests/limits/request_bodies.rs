@@ -26,7 +26,7 @@ const WATCH: &str = "/reeve.v1.ResolverService/Watch";
 const WAIT: &str = "/reeve.v1.OperationService/WaitOperation";
 const SESSION: &str = "/reeve.v1.AgentService/Session";
 pub(crate) const ENROLL: &str = "/reeve.v1.AccessService/Enroll";
-/// Twice this exceeds `MOST`.
+/// A little more than half of `MOST`.
 const HALF: usize = 600_000;
 const MOST: usize = 1 << 20;
 
@@ -77,7 +77,7 @@ impl RawCall {
     /// Waits for the call's final status.
     pub(crate) async fn status(&mut self) -> Status {
         let ended = tokio::time::timeout(TIMEOUT, &mut self.ended).await;
-        ended.expect("it goes on").unwrap()
+        ended.expect("the call did not end").unwrap()
     }
 }
 
@@ -102,7 +102,11 @@ async fn wait_for_capacity(channel: Channel) {
         let answer = ResolverServiceClient::new(channel.clone()).resolve(request).await;
         let refused = answer.unwrap_err();
         if reason(&refused) != "RATE_LIMITED" || limit(&refused) != "limits.request_ms" {
-            assert_eq!(reason(&refused), "BAD_FIELD", "it was read, and is odd: {refused}");
+            assert_eq!(
+                reason(&refused),
+                "BAD_FIELD",
+                "the request is read, then rejected as invalid: {refused}"
+            );
             return;
         }
     }
@@ -119,7 +123,7 @@ async fn narrow(request_ms: u64, per_principal: usize, total: usize) -> TestNode
 }
 
 #[tokio::test]
-async fn a_request_that_does_not_come_whole_in_time_ends_and_makes_room() {
+async fn an_incomplete_request_times_out_and_frees_its_bytes() {
     let world = narrow(500, MOST, MOST).await;
     for path in [RESOLVE, WATCH, WAIT] {
         let mut slow = RawCall::announce(world.channel_as(ADMIN), path, 900_000, HALF).await;
@@ -133,7 +137,7 @@ async fn a_request_that_does_not_come_whole_in_time_ends_and_makes_room() {
 }
 
 #[tokio::test]
-async fn whoever_sends_slowly_uses_up_its_own_share_and_nobody_elses() {
+async fn a_slow_sender_uses_up_only_its_own_share() {
     let world = narrow(600_000, MOST, 2 * MOST).await;
     let other = enrol(&world, v1::Role::Service, "other", &[]).await;
     let mut slow = Vec::new();
@@ -145,7 +149,7 @@ async fn whoever_sends_slowly_uses_up_its_own_share_and_nobody_elses() {
 }
 
 #[tokio::test]
-async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whole() {
+async fn a_session_counts_only_the_bytes_of_an_incomplete_message() {
     let world = narrow(600_000, MOST, MOST).await;
     let agent = join_agent(&world, "vn-1").await;
     let mut open: Vec<(_, Streaming<v1::SessionResponse>)> = Vec::new();
@@ -170,7 +174,7 @@ async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whol
 }
 
 #[tokio::test]
-async fn one_without_a_name_may_send_little() {
+async fn an_unauthenticated_caller_has_a_small_size_limit() {
     let world = TestNode::founded().await;
     let nobody = world.channel_as_nobody();
     let assert_refusal = |status: &Status| {
@@ -188,7 +192,7 @@ async fn one_without_a_name_may_send_little() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_packed_is_refused_and_told_what_to_do() {
+async fn a_compressed_body_is_refused_with_advice() {
     let world = TestNode::founded().await;
     let mut channel = world.channel_as(ADMIN);
     let request = http::Request::post(RESOLVE)

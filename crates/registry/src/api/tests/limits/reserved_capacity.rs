@@ -43,7 +43,7 @@ async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
 }
 
 #[tokio::test]
-async fn an_agents_heartbeat_is_heard_and_another_session_begins() {
+async fn heartbeats_and_new_sessions_work_during_a_flood() {
     let (_world, _slow, agent, mut hand) = flooded().await;
     let beat = Beat { sequence: 7, ..Default::default() };
     hand.up.send(session_request(Up::Beat(beat))).await.unwrap();
@@ -93,7 +93,7 @@ async fn agents_and_nodes_renew_their_certificates_and_probes_are_answered() {
 }
 
 #[tokio::test]
-async fn a_service_takes_no_place_that_is_kept_for_agents() {
+async fn a_service_cannot_use_the_capacity_reserved_for_agents() {
     let world = TestNode::with_limits(Limits { renewals: 1, ..Limits::default() }).await;
     let service = enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let path = "/reeve.v1.AgentService/Renew";

@@ -16,7 +16,7 @@ const BATCH: &str = "/reeve.v1.ResolverService/BatchResolve";
 const WHO: &str = "/reeve.v1.AccessService/WhoAmI";
 const TAIL: &str = "/reeve.v1.AuditService/TailRecords";
 const EACH: &str = "limits.answer_bytes_per_principal";
-/// The claims in one batch, and the approximate size of its response.
+/// The number of claims in one batch. `ONE` is the approximate size of its response.
 const REQUESTS: usize = 1_000;
 const ONE: usize = 42 * REQUESTS;
 
@@ -63,7 +63,7 @@ async fn read(channel: Channel) -> Result<usize, Status> {
 
 /// Two responses fit in a share. The third is rejected before it is built, or as soon as its size is known.
 #[tokio::test]
-async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
+async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
         let limits = Limits { answer_bytes_per_principal: share, ..Limits::default() };
         let world = TestNode::with_limits(limits).await;
@@ -74,7 +74,7 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
             Ok(mut answer) => answer.message().await.map(drop),
             Err(refused) => Err(refused),
         };
-        is_refused(&refused.expect_err("nobody counts what is not read"), EACH);
+        is_refused(&refused.expect_err("unread responses were not counted"), EACH);
         assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own share");
 
         // Reading a response frees its bytes, and so does ending the call.
@@ -89,15 +89,15 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
 
 /// Unread small responses are limited by the number of call permits.
 #[tokio::test]
-async fn a_small_answer_keeps_its_place_until_it_is_read() {
+async fn a_small_response_holds_its_permit_until_it_is_read() {
     let limits = Limits { calls_per_principal: 2, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let other = enrol(&world, v1::Role::Service, "other", &[]).await;
     let stuck = world.narrow_channel_as(ADMIN);
     let mut unread = vec![ask_little(&stuck).await.unwrap(), ask_little(&stuck).await.unwrap()];
     let refused = ask_little(&stuck).await.map(drop);
-    is_refused(&refused.expect_err("nobody counts them"), "limits.calls_per_principal");
-    assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own");
+    is_refused(&refused.expect_err("unread responses were not counted"), "limits.calls_per_principal");
+    assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own permits");
 
     let first = unread.remove(0).message().await.unwrap().unwrap();
     assert_eq!(first.principal.unwrap().id, ADMIN);
@@ -107,22 +107,22 @@ async fn a_small_answer_keeps_its_place_until_it_is_read() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
+async fn a_finished_stream_holds_its_permit_until_its_last_message_is_read() {
     let limits = Limits { streams_per_principal: 1, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let stuck = world.narrow_channel_as(ADMIN);
     let mut unread = ask_record(&stuck).await.unwrap();
-    // By then the node has written the whole stream.
+    // Give the node time to write the whole stream.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let refused = ask_record(&stuck).await.map(drop);
-    is_refused(&refused.expect_err("nobody counts it"), "limits.streams_per_principal");
+    is_refused(&refused.expect_err("the unread stream was not counted"), "limits.streams_per_principal");
 
     assert!(unread.message().await.unwrap().is_some());
     assert!(unread.message().await.unwrap().is_none());
     let begun = Instant::now();
     while let Err(refused) = ask_record(&stuck).await {
         is_refused(&refused, "limits.streams_per_principal");
-        assert!(begun.elapsed() < TIMEOUT, "what was read is still counted");
+        assert!(begun.elapsed() < TIMEOUT, "the permit was not freed after the read");
     }
 }
 
@@ -136,17 +136,17 @@ fn is_refused(refused: &Status, limit: &str) {
     assert!(details.retry_after.is_some_and(|after| !after.is_zero()));
 }
 
-/// The node notices freed capacity a moment later.
+/// Retries until a read succeeds, because the node frees capacity a moment after the client does.
 async fn wait_for_capacity(channel: &Channel) {
     let begun = Instant::now();
     while let Err(refused) = read(channel.clone()).await {
         assert_eq!(reason(&refused), "RATE_LIMITED", "{refused}");
-        assert!(begun.elapsed() < TIMEOUT, "what was let go is still counted");
+        assert!(begun.elapsed() < TIMEOUT, "the capacity was not freed");
     }
 }
 
 #[tokio::test]
-async fn a_connection_whose_answer_nobody_takes_is_closed_and_others_go_on() {
+async fn a_connection_with_an_unread_response_is_closed_and_others_keep_working() {
     let limits = Limits { answer_ms: 500, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let reads = world.channel_as(ADMIN);
@@ -158,7 +158,7 @@ async fn a_connection_whose_answer_nobody_takes_is_closed_and_others_go_on() {
     assert_eq!(read(reads).await.unwrap(), REQUESTS);
 }
 
-/// A watch on the same connection notices that it ends.
+/// Asserts that the connection gets closed, by waiting for a watch on it to end.
 async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
     let mut beside = ResolverServiceClient::new(stuck.clone())
         .watch(v1::WatchRequest::default())
@@ -166,6 +166,6 @@ async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
         .unwrap()
         .into_inner();
     let ended = async { while let Ok(Some(_)) = beside.message().await {} };
-    tokio::time::timeout(TIMEOUT, ended).await.expect("its connection stays open");
-    assert!(unread.message().await.is_err(), "it came to its end");
+    tokio::time::timeout(TIMEOUT, ended).await.expect("the connection was not closed");
+    assert!(unread.message().await.is_err(), "the unread response must fail");
 }

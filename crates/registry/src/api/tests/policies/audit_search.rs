@@ -1,4 +1,4 @@
-//! Members' segments on their way into the audit store, and searches of them.
+//! Tests of storing members' audit segments, and of searching them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ impl<'a> Member<'a> {
         format!("spiffe://hospital/agent/{}", self.name)
     }
 
-    /// The next segment, in which a tenant's table was dropped some days ago.
+    /// Signs the next segment, with one record: a tenant's table was dropped `days_ago` days ago.
     fn seal(&mut self, slug: &str, table: &str, days_ago: u64) -> v1::AuditSegment {
         let now = controllers::wall();
         let record = v1::DatabaseAuditRecord {
@@ -89,7 +89,7 @@ fn drops(tenant: &str) -> v1::ListAuditEventsRequest {
     v1::ListAuditEventsRequest { tenant: tenant.into(), action: "drop".into(), ..Default::default() }
 }
 
-/// All pages of a search, and what they did not search.
+/// The events of all pages of a search, and what the search could not cover.
 async fn search(
     who: &Channel,
     mut request: v1::ListAuditEventsRequest,
@@ -107,7 +107,7 @@ async fn search(
     }
 }
 
-/// The tables that a search finds, with `?` after those that wait.
+/// The tables that a search finds. A `?` marks those whose records are not stored yet.
 async fn tables(who: &Channel, request: v1::ListAuditEventsRequest) -> (String, String) {
     let (events, missing) = search(who, request).await.unwrap();
     let table =

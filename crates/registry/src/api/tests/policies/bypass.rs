@@ -1,4 +1,4 @@
-//! Other calls that would have the effect which a policy forbids.
+//! A policy also refuses other calls that would have the effect which it forbids.
 
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -107,7 +107,7 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
     fleet.apply("p", &forbid_on_prod("key.export").replace(IS_PROD, "true")).await;
     assert_refused(send(&fleet.admin, Rpc::KeyExportKeyRing, ()).await, "p");
 
-    // What does not touch the protected tenant, or does not free it, still works.
+    // Calls still work if they do not touch the protected tenant, or leave the policy applying to it.
     fleet.apply("p", &forbid_on_prod("credential.read")).await;
     enrol(&fleet.world, v1::Role::Service, "of-dev", &["dev"]).await;
     let more = labels("prod").into_iter().chain([("tier".to_owned(), "gold".to_owned())]);

@@ -1,4 +1,4 @@
-//! The guide's rule for production holds every call that can lose data, and no other.
+//! The guide's policy for production requires approval for every call that can lose data, and for no other.
 
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
@@ -45,7 +45,7 @@ async fn push(who: &Channel, texts: &[&str]) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn whatever_can_lose_data_waits_for_a_second_person() {
+async fn every_call_that_can_lose_data_needs_approval() {
     let fleet = Fleet::start().await;
     let (admin, bob) = (&fleet.admin, fleet.person(v1::Role::Operator, "bob").await);
     let applied = fleet.world.state().find_tenant("prod").unwrap().schema.applied as usize;

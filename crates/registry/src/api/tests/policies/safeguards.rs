@@ -1,4 +1,4 @@
-//! What no policy can change.
+//! Tests of the safeguards that no policy can override.
 
 use reeve_proto::Rpc;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -62,7 +62,7 @@ async fn the_leader_evaluates_each_proposal_again() {
     let caller = Caller::new(Some(spiffe), None, fleet.world.address);
     let tenant = TenantId::parse(&fleet.id_of("prod")).unwrap();
     let command = Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() };
-    // Evaluates the policies of `state`, or none, as a node that is behind or faulty would.
+    // Proposes as a lagging or faulty node would: after evaluating the policies of `state`, or none at all.
     let propose = async |state: reeve_domain::State, evaluates: bool| {
         let mut permit = policy::decide(&state, &caller, Action::ChangeTenant, Some(&tenant)).unwrap();
         if evaluates {

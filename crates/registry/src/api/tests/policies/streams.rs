@@ -9,7 +9,7 @@ use super::bypass::call;
 use super::*;
 use crate::api::tests::dry_run::dry_run_then_apply;
 
-/// No test connects to it: the agent is a fake.
+/// The sink's URL. No test connects to it, because the agent is a fake.
 const URL: &str = "http://billing:s3cr3t@localhost:9/s3cr3t?key=s3cr3t";
 
 async fn start() -> Fleet {

@@ -82,7 +82,7 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
 }
 
 #[tokio::test]
-async fn an_alert_of_several_tenants_is_listed_only_for_those() {
+async fn an_alert_about_several_tenants_is_listed_only_for_tenants_it_may_affect() {
     let fleet = Fleet::start().await;
     let prod = reeve_domain::TenantId::parse(&fleet.id_of("prod")).unwrap();
     let state = fleet.world.node.consensus.published().state.clone();
@@ -159,7 +159,7 @@ async fn watch(who: &Channel, after_revision: u64) -> Streaming<v1::WatchRespons
     ResolverServiceClient::new(who.clone()).watch(request).await.unwrap().into_inner()
 }
 
-/// The next event other than a bookmark, in a few words.
+/// A short description of the next event that is not a bookmark.
 async fn next(stream: &mut Streaming<v1::WatchResponse>) -> String {
     loop {
         let message = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap();

@@ -15,7 +15,7 @@ async fn serving() -> (TestNode, FakeAgent) {
     (world, hand)
 }
 
-/// How Chợ Rẫy resolves, twice in a row, or why not.
+/// Resolves `cho-ray` twice in a row, and returns the result or the error's reason.
 async fn twice(channel: Channel) -> Result<v1::Resolution, &'static str> {
     let mut resolver = ResolverServiceClient::new(channel);
     let mut ask = async || {
@@ -29,7 +29,7 @@ async fn twice(channel: Channel) -> Result<v1::Resolution, &'static str> {
 }
 
 #[tokio::test]
-async fn only_who_names_the_ca_is_not_sent_it_and_both_calls_say_the_same() {
+async fn single_and_batch_resolves_omit_the_ca_only_if_the_caller_has_it() {
     let (world, _hand) = serving().await;
     let whole = twice(world.channel_as(ADMIN)).await.unwrap();
     assert_eq!(whole.server_ca_pem, world.state().cluster.root_ca_pem);
@@ -52,7 +52,7 @@ async fn only_who_names_the_ca_is_not_sent_it_and_both_calls_say_the_same() {
 }
 
 #[tokio::test]
-async fn what_one_was_sent_is_not_sent_to_who_may_not_see_it() {
+async fn a_cached_resolution_is_not_sent_to_an_unauthorized_caller() {
     let (world, _hand) = serving().await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     tenants.create_tenant(wanted("bach-mai")).await.unwrap();

@@ -10,7 +10,7 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, wait_for};
 use crate::api::tests::*;
 
 #[tokio::test]
-async fn a_password_leaves_only_after_its_record() {
+async fn a_password_is_returned_only_after_its_audit_record() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     let tenant = created.tenant.unwrap().id;
     let ask = |slot: &str| v1::GetCredentialRequest {
@@ -58,7 +58,7 @@ async fn a_password_leaves_only_after_its_record() {
 }
 
 #[tokio::test]
-async fn what_a_service_may_not_see_is_answered_as_what_is_not_there() {
+async fn a_tenant_outside_a_services_scope_is_reported_as_not_found() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;

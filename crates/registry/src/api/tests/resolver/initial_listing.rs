@@ -9,7 +9,7 @@ use crate::api::tests::fake_agent::onboarding_in;
 use crate::api::tests::*;
 use crate::config::Limits;
 
-/// More than one watcher's send buffers hold: a queue of 64, and a chunk of 32 KiB.
+/// More tenants than fit in one watcher's send buffers: a queue of 64 messages, and a chunk of 32 KiB.
 const TENANTS: usize = 400;
 
 async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
@@ -24,7 +24,7 @@ async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Event {
     let message = tokio::time::timeout(TIMEOUT, watch.message()).await;
     let message = message.expect("the stream is silent").unwrap();
-    message.expect("the stream goes on").event.unwrap()
+    message.expect("the stream ended early").event.unwrap()
 }
 
 /// Reads a listing to its end, and returns the number of tenants.
@@ -51,7 +51,7 @@ async fn world(listings: usize, listings_per_principal: usize) -> TestNode {
 }
 
 #[tokio::test]
-async fn many_who_list_at_once_all_get_their_turn() {
+async fn all_concurrent_listings_complete() {
     let world = world(1, 1).await;
     let channel = world.channel_as(ADMIN);
     let listing = (0..40).map(|_| async {
@@ -64,7 +64,7 @@ async fn many_who_list_at_once_all_get_their_turn() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_loses_it() {
+async fn a_queued_watcher_gets_bookmarks_and_a_stalled_one_loses_its_permit() {
     let world = world(1, 1).await;
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
@@ -89,10 +89,10 @@ async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_lo
 }
 
 #[tokio::test]
-async fn one_principal_does_not_take_all_turns_and_another_lists_at_once() {
+async fn one_principal_cannot_take_all_listing_permits() {
     let world = world(2, 1).await;
     let other = enrol(&world, v1::Role::Service, "ehr", &[]).await;
-    // This watcher stops reading and keeps its permit for a while. Later ones of its principal wait in their own queue.
+    // This watcher stops reading, and keeps its permit for a while. Its principal's later watchers must queue.
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
     let mut waiting = Vec::new();
@@ -103,6 +103,6 @@ async fn one_principal_does_not_take_all_turns_and_another_lists_at_once() {
     }
     let mut quick = watch(other).await;
     let first = next(&mut quick).await;
-    assert!(matches!(first, Event::Initial(_)), "it waits: {first:?}");
+    assert!(matches!(first, Event::Initial(_)), "the other principal had to wait: {first:?}");
     assert_eq!(list(&mut quick).await, TENANTS - 1);
 }

@@ -47,7 +47,7 @@ async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
 }
 
 #[tokio::test]
-async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
+async fn both_calls_give_the_same_reason_and_not_serving_takes_precedence() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     // A tenant does not serve while it is being onboarded.
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);

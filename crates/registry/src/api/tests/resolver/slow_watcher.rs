@@ -41,7 +41,7 @@ async fn read(
 }
 
 #[tokio::test]
-async fn a_slow_watcher_is_told_and_resumes_while_others_hear_everything() {
+async fn a_slow_watcher_lags_and_resumes_while_others_receive_everything() {
     let (world, _hand, _) = onboarding("t").await;
     let after = world.state().revision.0;
     let mut quick = watch(world.channel_as(ADMIN), after).await;
@@ -58,10 +58,11 @@ async fn a_slow_watcher_is_told_and_resumes_while_others_hear_everything() {
         .buffer_unordered(100)
         .for_each(|created| async move { drop(created.unwrap()) });
     let ((), lagged) = tokio::join!(creating, read(&mut quick, &mut all, CHANGES));
-    assert_eq!(lagged, None, "nobody held it up");
+    assert_eq!(lagged, None, "the fast watcher must not lag");
 
     let mut received = Vec::new();
-    let resume_after = read(&mut slow, &mut received, CHANGES).await.expect("it was not told");
+    let resume_after =
+        read(&mut slow, &mut received, CHANGES).await.expect("the slow watcher got no Lagged event");
     assert_eq!(received.last().map_or(after, |(revision, _)| *revision), resume_after);
     let mut again = watch(world.channel_as(ADMIN), resume_after).await;
     assert_eq!(read(&mut again, &mut received, CHANGES).await, None);

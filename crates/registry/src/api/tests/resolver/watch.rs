@@ -11,10 +11,10 @@ use crate::api::tests::*;
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Result<Event, Status> {
     let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream is silent")?;
-    Ok(message.expect("the stream goes on").event.expect("an event"))
+    Ok(message.expect("the stream ended early").event.expect("an event"))
 }
 
-/// The next event that is no bookmark.
+/// The next event that is not a bookmark.
 async fn news(watch: &mut Streaming<v1::WatchResponse>) -> Event {
     loop {
         match next(watch).await.unwrap() {
@@ -30,7 +30,7 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let mut first = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert!(matches!(next(&mut first).await.unwrap(), Event::Initial(_)));
-    let Event::InitialDone(done) = next(&mut first).await.unwrap() else { panic!("the state has no end") };
+    let Event::InitialDone(done) = next(&mut first).await.unwrap() else { panic!("expected InitialDone") };
     drop(first);
 
     hand.carry_out(&ONBOARD).await;
@@ -58,7 +58,11 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
             break;
         }
     }
-    assert_eq!(hosts.iter().filter(|named| **named).count(), 1, "named while it served, and not when fenced");
+    assert_eq!(
+        hosts.iter().filter(|named| **named).count(),
+        1,
+        "a host is sent only while the tenant serves"
+    );
     assert_eq!(hosts.last(), Some(&false));
     let refused = resolver.resolve(resolve("cho-ray")).await.unwrap_err();
     assert_eq!(reason(&refused), "TENANT_NOT_SERVING");
@@ -79,19 +83,19 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_start_behind_the_history_is_told_to_begin_again() {
+async fn a_start_before_the_retained_history_gets_compacted() {
     let world = TestNode::founded().await;
     world.node.hub.restart_after(reeve_domain::Revision(50));
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let old = v1::WatchRequest { after_revision: 7, ..Default::default() };
     let mut watch = resolver.watch(old).await.unwrap().into_inner();
-    let Event::Compacted(compacted) = next(&mut watch).await.unwrap() else { panic!("it was not told") };
+    let Event::Compacted(compacted) = next(&mut watch).await.unwrap() else { panic!("expected Compacted") };
     assert_eq!(compacted.oldest_revision, 51);
     assert!(watch.message().await.unwrap().is_none());
 }
 
 #[tokio::test]
-async fn a_revoked_watcher_hears_so_and_no_more() {
+async fn a_revoked_watchers_stream_ends_with_principal_revoked() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
     let mut watch = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
@@ -106,7 +110,7 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
     };
     access.revoke_principal(revoke("spiffe://hospital/svc/ehr")).await.unwrap();
     let ended = loop {
-        match tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream goes on") {
+        match tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream did not end") {
             Ok(message) => assert!(matches!(message.unwrap().event, Some(Event::Bookmark(_)))),
             Err(status) => break status,
         }
@@ -116,8 +120,8 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
     assert_eq!(reason(&access.revoke_principal(revoke(ADMIN)).await.unwrap_err()), "LAST_ADMIN");
 }
 
-/// etcd 20221, and a node that lags behind the one watched before: no old change is sent, and the watcher gets an error
-/// that this node has not caught up.
+/// A watcher may resume on a node that lags the one it used before. It must get a not-caught-up error, and no old
+/// changes (etcd 20221).
 #[tokio::test]
 async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
     let world = TestNode::founded().await;
@@ -159,16 +163,16 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     let ended = loop {
         match next(&mut watch).await {
             Ok(Event::Bookmark(bookmark)) => assert!(bookmark.freshness.unwrap().revision < upcoming.0),
-            Ok(event) => panic!("it was told {event:?}"),
+            Ok(event) => panic!("the revoked watcher received {event:?}"),
             Err(status) => break status,
         }
     };
     assert_eq!(reason(&ended), "PRINCIPAL_REVOKED");
 }
 
-/// etcd 15220, from the other side: changes to other tenants do not suppress a stream's bookmarks.
+/// Changes to other tenants do not suppress a stream's bookmarks (compare etcd 15220).
 #[tokio::test]
-async fn a_stream_that_sees_nothing_hears_how_far_it_has_come_while_others_change() {
+async fn a_stream_gets_bookmarks_while_only_other_tenants_change() {
     let world = TestNode::founded().await;
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     for number in 0..10 {
@@ -198,7 +202,7 @@ async fn a_stream_that_sees_nothing_hears_how_far_it_has_come_while_others_chang
 
 /// Watchers with fleet scope share one encoding. A watcher with limited scope gets its own, with only its tenants.
 #[tokio::test]
-async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all() {
+async fn a_limited_watcher_gets_only_its_tenants_while_others_get_all() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     let scoped = enrol(&world, v1::Role::Service, "ehr", &["cho-ray"]).await;
     let whole = enrol(&world, v1::Role::Service, "lab", &[]).await;

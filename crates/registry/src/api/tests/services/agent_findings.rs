@@ -19,7 +19,7 @@ async fn found(hand: &mut FakeAgent, round: u64, subject: String) -> FindingsAck
 }
 
 #[tokio::test]
-async fn a_round_that_is_turned_away_is_answered_so_and_not_as_if_it_were_known() {
+async fn a_rejected_round_is_acknowledged_with_its_refusal() {
     let world = TestNode::founded().await;
     let mut hand = FakeAgent::dial(join_agent(&world, "vn-1").await).await;
     let taken = found(&mut hand, 1, "unknown role intruder".into()).await;
@@ -27,6 +27,6 @@ async fn a_round_that_is_turned_away_is_answered_so_and_not_as_if_it_were_known(
     assert_eq!(world.state().findings.len(), 1);
     let refused = found(&mut hand, 2, "x".repeat(1_000)).await;
     assert_eq!(refused.round, 2);
-    assert!(!refused.refused.is_empty(), "it is not there");
+    assert!(!refused.refused.is_empty(), "the acknowledgement has no refusal");
     assert_eq!(world.state().findings.len(), 1);
 }

@@ -23,14 +23,14 @@ fn pending_records(delivered: &mut DeliveredRecords, state: &State) -> Vec<(Tena
 }
 
 #[tokio::test]
-async fn a_host_is_told_again_only_of_what_its_record_holds() {
+async fn a_record_is_sent_again_only_if_its_own_fields_change() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     let id = TenantId::parse(&created.tenant.unwrap().id).unwrap();
     let is_free = |state: &State| state.tenants[&id].operation.is_none();
     wait_for(&world, is_free).await;
     let mut delivered = DeliveredRecords::parse(&[]).unwrap();
-    assert_eq!(pending_records(&mut delivered, &world.state()).len(), 1, "the first look tells all");
+    assert_eq!(pending_records(&mut delivered, &world.state()).len(), 1, "the first scan sends every record");
     assert!(pending_records(&mut delivered, &world.state()).is_empty());
 
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
@@ -45,7 +45,10 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     let before = world.state().tenants[&id].modified;
     tenants.update_tenant(renamed).await.unwrap();
     assert!(world.state().tenants[&id].modified > before);
-    assert!(pending_records(&mut delivered, &world.state()).is_empty(), "no record has its display name");
+    assert!(
+        pending_records(&mut delivered, &world.state()).is_empty(),
+        "records do not include the display name"
+    );
 
     let suspended = v1::SuspendTenantRequest {
         request_id: crate::api::tests::id(),

@@ -124,7 +124,7 @@ async fn every_change_has_a_dry_run() {
     );
     assert!(would.summary.unwrap().legal_hold);
 
-    // There is no second group. A dry run is refused for that too.
+    // There is no second group, so even a dry run is refused.
     let to_nowhere = request!(MoveTenantRequest, "hue", request_id: id(), to: "vn-2", validate_only: true);
     assert_eq!(reason(&backups.move_tenant(to_nowhere).await.unwrap_err()), "BAD_FIELD");
     let fence = v1::FenceGroupRequest {
@@ -203,7 +203,7 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     succeed(&mut agent, 1).await;
     let before = world.state().revision;
     assert_eq!(reason(&agents.get_mask_key(request).await.unwrap_err()), "PERMISSION_DENIED");
-    // The refusal is audited in the background, and must not pass for a change by the next dry run.
+    // Wait for the refusal's background audit record, or the next dry run would seem to have changed the State.
     wait_for(&world, |state| state.revision > before).await;
 
     dry_run_then_apply!(world, masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue")));

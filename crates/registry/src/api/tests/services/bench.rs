@@ -7,7 +7,7 @@ use crate::api::Options;
 use crate::api::tests::*;
 
 #[tokio::test]
-async fn an_empty_call_is_served_where_it_was_asked_for() {
+async fn the_empty_call_is_served_if_enabled() {
     let options = Options { empty: true, ..Options::default() };
     let world = TestNode::with(options).await;
     let empty = |channel| async move { BenchServiceClient::new(channel).empty(v1::EmptyRequest {}).await };
@@ -21,7 +21,7 @@ async fn an_empty_call_is_served_where_it_was_asked_for() {
 }
 
 #[tokio::test]
-async fn elsewhere_there_is_no_such_call() {
+async fn the_empty_call_does_not_exist_by_default() {
     let world = TestNode::founded().await;
     let mut admin = BenchServiceClient::new(world.channel_as(ADMIN));
     let refused = admin.empty(v1::EmptyRequest {}).await.unwrap_err();

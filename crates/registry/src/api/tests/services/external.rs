@@ -1,4 +1,4 @@
-//! External groups, with fake agents: joining, handovers, and the provider's CA on its way to clients.
+//! Tests of external groups, with fake agents: joining, handovers, and sending the provider's CA to clients.
 
 use reeve_domain::digest;
 use reeve_domain::values::Name;
@@ -16,7 +16,7 @@ use tonic::Streaming;
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, resolve, session_request, wait_for};
 use crate::api::tests::*;
 
-/// A bundle of about 200 KB. Its one certificate is `CA_DER_BYTES` zeros if the digit is A.
+/// A CA bundle of about 200 KB that repeats one Base64 digit. With "A", its certificate is `CA_DER_BYTES` zero bytes.
 fn bundle(digit: &str) -> String {
     let lines = format!("{}\n", digit.repeat(64)).repeat(CA_DER_BYTES / 48);
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
@@ -286,7 +286,7 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
 
     let ((mut released, each), (mut current, once)) = (list(&node, false).await, list(&node, true).await);
     assert_eq!((each, once), (TENANTS, 1));
-    // The next heartbeat leaves the CA out again, and must not displace it.
+    // The next heartbeat omits the CA again, which must not erase the stored one.
     beat(&agent, facts(new.clone())).await;
     beat(&agent, facts(String::new())).await;
     let Event::Delta(delta) = news(&mut current).await else { panic!("no delta") };

@@ -12,7 +12,7 @@ use crate::api::{Options, routes};
 use crate::config::{Rate, Rates};
 use crate::policy::{self, Caller, SignIn};
 
-/// A node's web side.
+/// Calls a node as its web listener does.
 pub(in crate::api::tests) struct Web(Gateway);
 
 impl Web {
@@ -179,7 +179,7 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
     for _ in 0..20 {
         assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");
     }
-    assert!(world.node.consensus.read_rounds() < rounds + 20, "it asked the leader");
+    assert!(world.node.consensus.read_rounds() < rounds + 20, "the node asked the leader for each call");
     enrol(&world, v1::Role::Auditor, "vera", &[]).await;
     assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");
     let listed = admin.list_sessions(v1::ListSessionsRequest::default()).await;
@@ -246,7 +246,7 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
     let link = service.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
     assert_eq!(outcome(link), "PERMISSION_DENIED");
 
-    // The CA's signature alone is not a session.
+    // A certificate that the CA signed is refused unless a session names it.
     for kind in ["sso/ann", "token/ci"] {
         let mut access = AccessServiceClient::new(world.channel_as(&format!("spiffe://hospital/{kind}")));
         assert_eq!(outcome(access.who_am_i(v1::WhoAmIRequest {}).await), "SIGN_IN_REQUIRED");

@@ -29,7 +29,7 @@ async fn without_a_certificate_only_joining_and_health_are_open() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_somebody_unknown_is_not_enough() {
+async fn a_certificate_of_an_unknown_principal_is_refused() {
     let world = TestNode::founded().await;
     let stranger = world.channel_as("spiffe://hospital/svc/stranger");
     let refused = AccessServiceClient::new(stranger).who_am_i(v1::WhoAmIRequest {}).await.unwrap_err();
@@ -37,7 +37,7 @@ async fn a_certificate_of_somebody_unknown_is_not_enough() {
 }
 
 #[tokio::test]
-async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again() {
+async fn a_token_admits_one_request_which_may_be_repeated() {
     let world = TestNode::founded().await;
     let wanted = v1::CreateJoinTokenRequest {
         role: v1::Role::Operator as i32,
@@ -101,9 +101,9 @@ async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
     file
 }
 
-/// A node's certificate replaces a token and an admin's approval, once: its rights end with the old id.
+/// A node's old certificate can replace a join token, but only once, because its rights end with the old id.
 #[tokio::test]
-async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll() {
+async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     let world = TestNode::founded().await;
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -157,7 +157,7 @@ fn comeback() -> v1::JoinNodeRequest {
 }
 
 #[tokio::test]
-async fn a_node_whose_vote_is_still_needed_lets_in_one_successor() {
+async fn a_node_whose_vote_is_still_needed_admits_only_one_successor() {
     let world = TestNode::founded().await;
     let mut thief = ClusterServiceClient::new(world.channel_as("spiffe://hospital/node/1"));
     let first = comeback();
@@ -174,7 +174,7 @@ async fn a_node_whose_vote_is_still_needed_lets_in_one_successor() {
 }
 
 #[tokio::test]
-async fn a_removed_node_has_no_token_to_come_back_with() {
+async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     const STOLEN: &str = "spiffe://hospital/node/2";
     let world = TestNode::founded().await;
     let folder = tempfile::tempdir().unwrap();
@@ -192,7 +192,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
     let state = world.state();
     assert_eq!(state.tokens.values().filter(|token| token.spent.is_none()).count(), 1);
 
-    // Revoking would leave the node its vote and its access to the peer port.
+    // A node cannot be revoked, because it would keep its vote and its access to the peer port.
     let revoke = v1::RevokePrincipalRequest {
         request_id: "revoke".into(),
         principal_id: STOLEN.into(),
@@ -262,7 +262,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
 }
 
 #[tokio::test]
-async fn a_token_opens_only_the_door_it_was_made_for() {
+async fn a_token_works_only_for_the_kind_of_join_it_was_created_for() {
     let world = TestNode::founded().await;
     let wanted = v1::CreateJoinTokenRequest {
         role: v1::Role::Admin as i32,
@@ -284,7 +284,7 @@ async fn a_token_opens_only_the_door_it_was_made_for() {
 }
 
 #[tokio::test]
-async fn every_certificate_is_written_down_with_its_serial() {
+async fn every_certificate_is_audited_with_its_serial() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
     let records = world.node.archive.records("fleet", 1, 100).unwrap();
@@ -292,5 +292,5 @@ async fn every_certificate_is_written_down_with_its_serial() {
     let issued = shown.iter().find(|s| s.action == "certificate.issue").unwrap();
     assert_eq!(issued.resource, "principal/spiffe://hospital/person/minh");
     assert!(issued.reason.starts_with("serial ") && issued.reason.ends_with(" client"), "{}", issued.reason);
-    assert!(!issued.personal.is_empty(), "the source address is sealed into the record");
+    assert!(!issued.personal.is_empty(), "the source address is stored encrypted in the record");
 }

@@ -10,7 +10,7 @@ fn remove(node_id: u64, confirm: &str, force: bool) -> v1::RemoveNodeRequest {
 }
 
 #[tokio::test]
-async fn a_node_leaves_only_when_it_is_the_one_that_is_meant_and_not_the_last() {
+async fn removing_a_node_needs_confirmation_and_refuses_the_last_voter() {
     let world = TestNode::founded().await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
     for confirm in ["", "1", "clinic/1", "hospital/2"] {
@@ -29,12 +29,12 @@ async fn a_node_leaves_only_when_it_is_the_one_that_is_meant_and_not_the_last() 
 }
 
 #[tokio::test]
-async fn a_node_says_how_it_is() {
+async fn a_node_reports_its_status() {
     let world = TestNode::founded().await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
     let request = v1::GetClusterRequest::default();
     let response = cluster.get_cluster(request).await.unwrap().into_inner();
-    assert_eq!(response.state_hash, "", "nobody asked for it");
+    assert_eq!(response.state_hash, "", "the hash was not requested");
     let request = v1::GetClusterRequest { with_state_hash: true, ..Default::default() };
     let hashed = cluster.get_cluster(request).await.unwrap().into_inner();
     assert_eq!(hashed.state_hash, hex::encode(world.state().hash()));

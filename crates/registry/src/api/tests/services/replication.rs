@@ -1,4 +1,4 @@
-//! Leases, elections and operators' commands, with fake members that report what the test says.
+//! Tests of leases, failovers and operators' commands, with fake members whose reports the test controls.
 
 use std::time::Instant;
 
@@ -87,7 +87,7 @@ async fn until<T>(mut step: impl AsyncFnMut() -> Option<T>) -> T {
         if let Some(found) = step().await {
             return found;
         }
-        assert!(begun.elapsed() < TIMEOUT, "it did not come true");
+        assert!(begun.elapsed() < TIMEOUT, "the condition was not met in time");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -126,7 +126,7 @@ async fn manage(node: &TestNode, request_id: &str, action: Action) -> Result<v1:
     Ok(answer?.into_inner().status.unwrap())
 }
 
-/// Has the candidate confirm its quorum, and returns whether the answer that makes it the primary grants a lease.
+/// Has the candidate confirm its quorum. Returns whether the response that promotes it also grants a lease.
 async fn promote(candidate: &Member, topology: v1::Topology) -> bool {
     let report = Report {
         quorum_revision: topology.quorum.map(|quorum| Revision(quorum.revision)),
@@ -230,7 +230,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     let mut upstream = convert::replication::report(&primary(1, "vn-2"));
     upstream.lsn = 900;
     (upstream.standbys[0].streaming, upstream.standbys[0].slot_lost) = (false, true);
-    // A name that is no member's is left out.
+    // A reported standby that is not a member is left out.
     upstream.standbys.extend(convert::replication::report(&primary(1, "vn-9")).standbys);
     let behind = v1::ReplicationReport {
         lsn: 500,
@@ -261,7 +261,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     assert!(dismissed.members[1].diverged.is_none());
     assert!(manage(&node, "d-1", dismiss()).await.is_ok());
     assert_eq!(reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()), "BAD_FIELD");
-    // Other WAL is reported again.
+    // A dismissal does not hide different diverged WAL that is reported later.
     let mut again = behind.clone();
     again.diverged.as_mut().unwrap().bytes = 8;
     until(async || {

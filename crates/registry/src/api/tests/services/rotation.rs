@@ -20,7 +20,7 @@ fn rotate(tenant: &str, leaked: bool) -> v1::RotateCredentialRequest {
 }
 
 #[tokio::test]
-async fn the_next_password_is_for_the_agent_alone_until_it_is_published_and_then_for_everybody() {
+async fn only_the_agent_gets_the_next_password_until_it_is_published() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
@@ -57,7 +57,10 @@ async fn the_next_password_is_for_the_agent_alone_until_it_is_published_and_then
     let refused = service.get_credential(ask(&tenant, "b", 2, "p1")).await.unwrap_err();
     assert_eq!(reason(&refused), "PERMISSION_DENIED");
     let in_force = service.get_credential(ask(&tenant, "", 0, "p1")).await.unwrap().into_inner();
-    assert_eq!(in_force.password, first.password, "it is in force before it is published");
+    assert_eq!(
+        in_force.password, first.password,
+        "services get the old password until the new one is published"
+    );
 
     use reeve_proto::v1::step_report::Outcome;
     assert_eq!(hand.report(&order, Outcome::Done, order.epoch).await, "");
@@ -72,7 +75,7 @@ async fn the_next_password_is_for_the_agent_alone_until_it_is_published_and_then
 }
 
 #[tokio::test]
-async fn who_holds_a_credential_is_listed_until_it_says_that_it_does_not() {
+async fn a_credentials_holder_is_listed_until_it_releases_the_credential() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
@@ -98,7 +101,11 @@ async fn who_holds_a_credential_is_listed_until_it_says_that_it_does_not() {
         answer.credentials.remove(0)
     };
     let shown = list(true).await;
-    assert_eq!((shown.version, shown.client_count, shown.behind_count), (2, 3, 3), "agents are no holders");
+    assert_eq!(
+        (shown.version, shown.client_count, shown.behind_count),
+        (2, 3, 3),
+        "agents do not count as holders"
+    );
     assert!(!shown.operation.is_empty());
     let names: Vec<(&str, &str)> = shown
         .clients

@@ -11,7 +11,7 @@ use crate::backup::check;
 use crate::keys::RootKey;
 
 #[tokio::test]
-async fn an_admin_takes_a_whole_copy_and_is_written_down_first() {
+async fn an_admin_saves_a_complete_snapshot_that_includes_its_audit_record() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
@@ -39,7 +39,7 @@ async fn an_admin_takes_a_whole_copy_and_is_written_down_first() {
 }
 
 #[tokio::test]
-async fn nobody_but_an_admin_takes_a_copy() {
+async fn only_an_admin_may_save_a_snapshot() {
     let world = TestNode::founded().await;
     for (role, name) in [(v1::Role::Service, "ehr"), (v1::Role::Operator, "vera"), (v1::Role::Auditor, "ben")]
     {

@@ -14,7 +14,7 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, session_reques
 use crate::api::tests::*;
 
 #[tokio::test]
-async fn a_tenant_is_onboarded_resolved_suspended_and_taken_out() {
+async fn a_tenant_is_onboarded_resolved_suspended_and_deleted() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     let (tenant, operation) = (created.tenant.unwrap(), created.operation.unwrap());
     let service = enrol(&world, v1::Role::Service, "ehr", &[]).await;
@@ -58,7 +58,7 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_taken_out() {
         v1::SuspendTenantRequest { request_id: id(), tenant: "cho-ray".into(), ..Default::default() };
     let suspended = tenants.suspend_tenant(suspend.clone()).await.unwrap().into_inner().tenant.unwrap();
     assert_eq!(suspended.state(), v1::tenant::State::Suspended);
-    assert!(tenants.suspend_tenant(suspend).await.is_ok(), "said twice, done once");
+    assert!(tenants.suspend_tenant(suspend).await.is_ok(), "a retry succeeds");
     assert_eq!(reason(&resolver.resolve(resolve("cho-ray")).await.unwrap_err()), "TENANT_NOT_SERVING");
 
     let delete = |confirm: &str| v1::DeleteTenantRequest {
@@ -73,16 +73,12 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_taken_out() {
     hand.carry_out(&["close_doors", "drop_database", "drop_roles", "prove_absence"]).await;
     wait_for(&world, |state| state.tenants.is_empty()).await;
     let again = tenants.delete_tenant(delete).await.unwrap().into_inner();
-    assert_eq!(
-        again.operation.unwrap().id,
-        first.operation.unwrap().id,
-        "who has not heard the first answer hears it now"
-    );
+    assert_eq!(again.operation.unwrap().id, first.operation.unwrap().id, "a retry gets the first response");
     assert_eq!(reason(&resolver.resolve(resolve("cho-ray")).await.unwrap_err()), "TENANT_NOT_FOUND");
 }
 
 #[tokio::test]
-async fn the_same_request_makes_the_same_tenant_and_a_rehearsal_makes_none() {
+async fn a_repeated_create_makes_one_tenant_and_a_dry_run_makes_none() {
     let (world, _hand, _) = onboarding("cho-ray").await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     let rehearsal = v1::CreateTenantRequest { validate_only: true, ..wanted("bach-mai") };
@@ -103,7 +99,7 @@ async fn the_same_request_makes_the_same_tenant_and_a_rehearsal_makes_none() {
 }
 
 #[tokio::test]
-async fn an_agent_hears_what_is_fenced_and_what_is_fresh() {
+async fn a_report_with_the_wrong_epoch_is_refused_and_heartbeats_are_acknowledged() {
     let (_world, mut hand, _) = onboarding("cho-ray").await;
     let order = hand.order().await;
     assert_eq!(order.tenant.clone().unwrap().schema_channel, "ehr");
@@ -115,7 +111,11 @@ async fn an_agent_hears_what_is_fenced_and_what_is_fresh() {
     assert!(ack.leader_heard && !ack.freshness.unwrap().stale);
     assert_eq!(ack.sequence, 9);
     assert_eq!(hand.report(&order, Outcome::Done, order.epoch).await, "");
-    assert_eq!(hand.report(&order, Outcome::Done, order.epoch).await, "", "said twice, counted once");
+    assert_eq!(
+        hand.report(&order, Outcome::Done, order.epoch).await,
+        "",
+        "a repeated report is acknowledged"
+    );
     assert_eq!(hand.order().await.name, "create_database");
 }
 

@@ -17,7 +17,7 @@ static HELD: AtomicUsize = AtomicUsize::new(0);
 
 struct Counting;
 
-// What it does is what the system's does.
+// SAFETY: every call is passed unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
@@ -35,10 +35,10 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 1_000;
 const NEW_BYTES_MAX: usize = 1_650;
-/// Less: names are shared, and the maps are full.
+/// A State that was read from bytes is smaller, because it shares names and its maps' nodes are full.
 const READ_BYTES_MAX: usize = 1_500;
 
-/// The only test of its process, so that nobody else's memory is counted.
+/// This is the binary's only test, so that no other test's memory is counted.
 #[test]
 fn a_tenant_takes_little_memory_and_less_after_a_restart() {
     let before = HELD.load(Ordering::Relaxed);
@@ -49,21 +49,21 @@ fn a_tenant_takes_little_memory_and_less_after_a_restart() {
     let before = HELD.load(Ordering::Relaxed);
     let read: State = rmp_serde::from_slice(&stored).unwrap();
     check("when it was read", before, READ_BYTES_MAX);
-    assert!(read == state, "it is another State");
+    assert!(read == state, "the State changed in the round trip");
 
     let channels = read.tenants.values().map(|tenant| &tenant.schema.channel);
     let places: BTreeSet<_> = channels.map(|channel| channel.as_str().as_ptr()).collect();
-    assert_eq!(places.len(), 1, "the name of their channel is held once");
+    assert_eq!(places.len(), 1, "tenants share one copy of their channel's name");
 }
 
 fn check(when: &str, before: usize, bytes_max: usize) {
     let bytes = (HELD.load(Ordering::Relaxed) - before) / TENANTS as usize;
     println!("{bytes} bytes a tenant {when}");
     assert!(bytes <= bytes_max, "{bytes} bytes a tenant {when}");
-    assert!(bytes > 500, "nothing is held: {bytes}");
+    assert!(bytes > 500, "implausibly few bytes: {bytes}");
 }
 
-/// Each with a slug and a domain. Operations are left out: they leave State when they have ended.
+/// A State with many tenants, each with a slug and a domain. It omits operations, which leave State once they end.
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=TENANTS {

@@ -65,7 +65,7 @@ fn every_kind_makes_one_sentence_of_any_detail() {
 }
 
 #[test]
-fn a_name_or_an_id_in_another_role_is_not_taken_for_the_group_or_the_tenant() {
+fn an_unrelated_name_or_id_is_not_mistaken_for_the_group_or_the_tenant() {
     let state = TestCluster::hospital().state;
     for other in [
         alert(Kind::Test, "alerts", 1, "{t} is fine"),
@@ -101,7 +101,7 @@ fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
 }
 
 #[test]
-fn an_alert_of_several_tenants_names_them_and_knows_whether_that_is_all() {
+fn an_alert_of_several_tenants_names_them_and_knows_whether_the_list_is_complete() {
     let state = TestCluster::hospital().state;
     let mut both = alert(Kind::QuotaReached, "vn-1", 2, "2, the first: {t} has reached its quota");
     assert!(!both.lists_all_tenants(&both.names(&state)), "raised by release 0.2");

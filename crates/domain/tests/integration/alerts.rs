@@ -21,9 +21,9 @@ use crate::fixture::{ADMIN, TestCluster, name};
 
 const TERMS: AgeLimits = AgeLimits { credential_ms: 0 };
 
-/// A leader that looks every now and then.
+/// A leader that evaluates alerts whenever the test advances time.
 struct Leader {
-    /// Agents beat on, and their audits end.
+    /// Whether agents keep sending heartbeats and completing isolation checks.
     is_beaten: bool,
     memory: AlertHistory,
     liveness: AgentLiveness,
@@ -54,7 +54,7 @@ impl Leader {
         evaluation
     }
 
-    /// After so long; what it told, if it was news.
+    /// Advances time by `ms` and evaluates the alerts. Commits and returns the changes, if there are any.
     fn after(&mut self, world: &mut TestCluster, ms: u64) -> Option<ReportAlerts> {
         world.now += ms;
         if self.is_beaten {
@@ -66,7 +66,7 @@ impl Leader {
         Some(order)
     }
 
-    /// All agents beat, and their audits end; from now on.
+    /// From now on, all agents send heartbeats and complete their isolation checks.
     fn hears(&mut self, world: &TestCluster) {
         self.is_beaten = true;
         self.liveness = world.liveness_of(&["vn-1", "eu-1"]);
@@ -107,14 +107,14 @@ fn raised(serial: usize, kind: Kind) -> RaisedAlert {
 }
 
 #[test]
-fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_long() {
+fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
     report_readiness(&mut world, 1, Some(Cause::TurnedAway));
-    assert_eq!(leader.after(&mut world, 40_000), None, "it may pass");
+    assert_eq!(leader.after(&mut world, 40_000), None, "the cause may be transient");
     leader.hears(&world);
-    let report = leader.after(&mut world, 20_000).expect("it did not pass");
+    let report = leader.after(&mut world, 20_000).expect("the cause has lasted a minute");
     assert_eq!(report.raised.len(), 1, "{report:?}");
     let record = world.applied.last().unwrap().record.clone().unwrap();
     let reason = decode(&record.canonical).unwrap().reason;
@@ -128,13 +128,13 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     assert_eq!(alert.turned, record);
 
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 1_000), None, "it is known");
+    assert_eq!(leader.after(&mut world, 1_000), None, "the alert is already open");
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     assert_ne!(leader.sees(&world).wrong[&alert.id].detail, alert.detail);
-    assert_eq!(leader.after(&mut world, 58_000), None, "told differently once a minute");
+    assert_eq!(leader.after(&mut world, 58_000), None, "the detail changes at most once a minute");
     leader.hears(&world);
-    leader.after(&mut world, 3_000).expect("for another cause now");
+    leader.after(&mut world, 3_000).expect("the detail names the new cause");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(again.detail, format!("{} full", TenantId::from_random(1)));
     assert_eq!((again.times, again.turned, again.raised), (1, alert.turned, alert.raised), "no new alert");
@@ -143,14 +143,14 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     report_readiness(&mut world, 2, Some(Cause::Full));
     world.now += 60_000;
     leader.hears(&world);
-    leader.after(&mut world, 1_000).expect("two of them now");
+    leader.after(&mut world, 1_000).expect("the detail counts two tenants");
     let both = the(&world, Kind::TenantsNotReady, "vn-1").detail;
     assert!(both.starts_with("2, the first: t_"), "{both}");
 
     report_readiness(&mut world, 1, None);
     report_readiness(&mut world, 2, None);
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 1_000), None, "it may come again");
+    assert_eq!(leader.after(&mut world, 1_000), None, "the cause may return");
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     world.now += 60_000;
@@ -160,29 +160,29 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None);
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 29_000), None, "counted from when it was last the case");
+    assert_eq!(leader.after(&mut world, 29_000), None, "the quiet period has restarted");
     leader.hears(&world);
-    let over = leader.after(&mut world, 1_000).expect("it is over");
+    let over = leader.after(&mut world, 1_000).expect("the alert resolves");
     assert_eq!(over.resolved, std::slice::from_ref(&alert.id));
     assert_eq!(the(&world, Kind::TenantsNotReady, "vn-1").resolved, Some(Stamp(world.now)));
-    assert_eq!(leader.after(&mut world, 1_000), None, "said once");
+    assert_eq!(leader.after(&mut world, 1_000), None, "it resolves only once");
 
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
-    leader.after(&mut world, 60_000).expect("it is wrong again");
+    leader.after(&mut world, 60_000).expect("the alert is raised again");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!((again.times, again.resolved, again.id), (2, None, alert.id));
 }
 
 #[test]
-fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
+fn a_new_leader_without_heartbeats_neither_raises_nor_resolves() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
     leader.stats.insert(TenantId::from_random(1), aged(&world, 400_000_000));
-    leader.after(&mut world, 0).expect("ids age");
+    leader.after(&mut world, 0).expect("transaction ids are aging");
     leader.is_beaten = false;
-    assert_eq!(leader.after(&mut world, 5_001), None, "they may be late");
+    assert_eq!(leader.after(&mut world, 5_001), None, "heartbeats may be late");
     assert_eq!(leader.after(&mut world, 59_999), None);
     leader.after(&mut world, 1).expect("agents are silent");
     let known = [
@@ -196,20 +196,20 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     for _ in 0..6 {
         assert_eq!(next.after(&mut world, 10_000), None, "{:?}", open(&world));
     }
-    assert_eq!(next.after(&mut world, 1), None, "they are silent to this one, too");
+    assert_eq!(next.after(&mut world, 1), None, "the alerts are already open");
     assert_eq!(open(&world), known);
 
     next.hears(&world);
     next.after(&mut world, 1_000);
     next.hears(&world);
-    next.after(&mut world, 30_000).expect("they are heard");
-    assert_eq!(open(&world), known[2..], "of ids nobody said anything");
+    next.after(&mut world, 30_000).expect("heartbeats have resumed");
+    assert_eq!(open(&world), known[2..], "no transaction id age was reported");
     next.hears(&world);
     next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     assert_eq!(next.after(&mut world, 1_000), None);
     next.hears(&world);
     next.stats.insert(TenantId::from_random(1), aged(&world, 1));
-    next.after(&mut world, 30_000).expect("they are young");
+    next.after(&mut world, 30_000).expect("transaction ids are young again");
     assert_eq!(open(&world), []);
 }
 
@@ -218,31 +218,31 @@ fn aged(world: &TestCluster, xid_age: u64) -> DatabaseMeasurements {
 }
 
 #[test]
-fn an_agent_that_was_dismissed_is_missed_while_it_has_tenants() {
+fn a_revoked_agent_alerts_as_silent_only_while_it_has_tenants() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.create(1, "cho-ray", "vn", None);
     let mut leader = Leader::new();
-    assert_eq!(leader.after(&mut world, 0), None, "they have just come");
+    assert_eq!(leader.after(&mut world, 0), None, "the agents have just enrolled");
     leader.after(&mut world, 60_000).expect("both are silent");
     for agent in ["vn-1", "eu-1"] {
         let principal = format!("spiffe://hospital/agent/{agent}");
         world.say(Command::RevokePrincipal { principal }).outcome.unwrap();
     }
     assert_eq!(leader.after(&mut world, 1_000), None);
-    leader.after(&mut world, 30_000).expect("one of them is wanted no more");
+    leader.after(&mut world, 30_000).expect("the alert of the agent without tenants resolves");
     assert_eq!(open(&world), [(Kind::AgentSilent, "vn-1".to_owned())]);
 }
 
 #[test]
-fn an_instance_that_is_down_explains_its_tenants() {
+fn postgres_down_suppresses_the_readiness_alert_of_its_tenants() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     world.up("vn-1", false);
     report_readiness(&mut world, 1, Some(Cause::Unreachable));
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 1_000), None, "its agent starts it again");
+    assert_eq!(leader.after(&mut world, 1_000), None, "the agent may restart PostgreSQL");
     leader.hears(&world);
-    leader.after(&mut world, 15_000).expect("it did not");
+    leader.after(&mut world, 15_000).expect("PostgreSQL stayed down");
     leader.hears(&world);
     world.now += 60_000;
     leader.hears(&world);
@@ -250,7 +250,7 @@ fn an_instance_that_is_down_explains_its_tenants() {
     assert_eq!(open(&world), [(Kind::PostgresDown, "vn-1".to_owned())]);
     world.up("vn-1", true);
     leader.hears(&world);
-    let report = leader.after(&mut world, 1_000).expect("its tenants are still away");
+    let report = leader.after(&mut world, 1_000).expect("the tenants are still not ready");
     assert_eq!(report.raised[0].kind, Kind::TenantsNotReady);
 }
 
@@ -320,7 +320,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     leader.hears(&world);
     leader.terms = AgeLimits { credential_ms: 200_000 };
     assert_eq!(kinds(&world, &leader), []);
-    // Made 110 s ago and some milliseconds: a tenth more than the schedule is late, and no less.
+    // The credentials are just over 110 s old. One is overdue once its age exceeds the schedule by a tenth.
     leader.terms = AgeLimits { credential_ms: 101_000 };
     assert_eq!(kinds(&world, &leader), []);
     leader.terms = AgeLimits { credential_ms: 99_000 };
@@ -328,7 +328,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
 }
 
 #[test]
-fn who_looks_after_an_alert_is_known_until_it_is_over() {
+fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     let mut world = TestCluster::hospital();
     let report = ReportAlerts { raised: vec![raised(1, Kind::PostgresDown)], resolved: Vec::new() };
     world.say_as(Actor::Pilot, Command::ReportAlerts(report.clone()));
@@ -340,13 +340,13 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
     assert_eq!(acknowledgement, (ADMIN, "on my way", Stamp(world.now)));
     let before = world.state.revision;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
-    assert_eq!(world.state.revision, before, "said again");
-    assert_eq!(world.state.alerts[&id].turned, turned, "a webhook is told of turns alone");
+    assert_eq!(world.state.revision, before, "a repeat changes nothing");
+    assert_eq!(world.state.alerts[&id].turned, turned, "an acknowledgement sends no notification");
     acknowledge(&mut world, &id, "", true).unwrap();
     assert_eq!(world.state.alerts[&id].acknowledged, None);
     let before = world.state.revision;
     acknowledge(&mut world, &id, "", true).unwrap();
-    assert_eq!(world.state.revision, before, "nobody did");
+    assert_eq!(world.state.revision, before, "there was no acknowledgement to undo");
     for note in ["again", "later", &"x".repeat(200)] {
         acknowledge(&mut world, &id, note, false).unwrap();
         let known = world.state.alerts[&id].acknowledged.clone().unwrap();
@@ -366,16 +366,16 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
 
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![id.clone()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
-    assert!(world.state.alerts[&id].acknowledged.is_some(), "who did is kept");
+    assert!(world.state.alerts[&id].acknowledged.is_some(), "a resolved alert keeps its acknowledgement");
     let refused = acknowledge(&mut world, &id, "", false);
     assert!(matches!(refused, Err(Refusal::WrongState { .. })), "{refused:?}");
     world.say_as(Actor::Pilot, Command::ReportAlerts(report));
     let again = &world.state.alerts[&id];
-    assert_eq!((again.times, &again.acknowledged), (2, &None), "nobody looks after it again");
+    assert_eq!((again.times, &again.acknowledged), (2, &None), "a new occurrence is unacknowledged");
 }
 
 #[test]
-fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
+fn an_alert_that_worsens_is_delivered_again_and_loses_its_acknowledgement() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
         let raised = RaisedAlert { tenants: Vec::new(), count, detail: detail.to_owned(), ..raised(1, kind) };
@@ -387,21 +387,24 @@ fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
     acknowledge(&mut world, &first.id, "mine", false).unwrap();
     let better = say(&mut world, Kind::TenantsNotReady, 1, "b");
     assert_eq!((better.turned, better.count), (first.turned, 1));
-    assert!(better.acknowledged.is_some(), "it became better");
+    assert!(better.acknowledged.is_some(), "an improvement keeps the acknowledgement");
     let worse = say(&mut world, Kind::TenantsNotReady, 3, "3, the first: a");
     assert!(worse.turned > first.turned && worse.acknowledged.is_none() && worse.times == 1);
 
     let first = say(&mut world, Kind::IsolationFindingCritical, 1, "f_1");
     acknowledge(&mut world, &first.id, "mine", false).unwrap();
     let other = say(&mut world, Kind::IsolationFindingCritical, 1, "f_2");
-    assert!(other.turned > first.turned && other.acknowledged.is_none(), "another wall");
+    assert!(
+        other.turned > first.turned && other.acknowledged.is_none(),
+        "a different critical finding counts as worse"
+    );
     let warning = say(&mut world, Kind::IsolationFindingWarning, 1, "f_1");
     let same = say(&mut world, Kind::IsolationFindingWarning, 1, "f_2");
     assert_eq!(same.turned, warning.turned);
 }
 
 #[test]
-fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
+fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let applied = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
@@ -416,12 +419,12 @@ fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
         assert_eq!(leader.after(&mut world, 1_000), None);
     }
     leader.hears(&world);
-    let over = leader.after(&mut world, 1_000).expect("it is over");
+    let over = leader.after(&mut world, 1_000).expect("the test alert resolves");
     assert_eq!(over.resolved, [test.id]);
 }
 
 #[test]
-fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before() {
+fn changes_are_delivered_in_order_except_alerts_resolved_before_the_first_delivery() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
         world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
@@ -443,15 +446,19 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
     assert_eq!(subjects(&world), ["g-2"]);
     let before = world.state.revision;
     tell(&mut world, Revision(1)).unwrap();
-    assert_eq!((subjects(&world).len(), world.state.revision), (1, before), "it never goes back");
+    assert_eq!(
+        (subjects(&world).len(), world.state.revision),
+        (1, before),
+        "the delivery position never goes back"
+    );
     let ahead = Revision(world.state.revision.0 + 1);
     assert!(matches!(tell(&mut world, ahead), Err(Refusal::BadField { .. })));
     say(&mut world, Vec::new(), vec![second.id(), third.id()]);
-    assert_eq!(subjects(&world).len(), 2, "now it hears of ends, too");
+    assert_eq!(subjects(&world).len(), 2, "after the first delivery, resolutions are delivered too");
 }
 
 #[test]
-fn there_are_only_so_many_and_the_worst_come_first() {
+fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     let mut world = TestCluster::hospital();
     let many: Vec<RaisedAlert> =
         (0..OPEN_MAX - 1).map(|serial| raised(serial, Kind::OperationStuck)).collect();
@@ -481,7 +488,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
-    // Whoever was told that they began is told that they are over, however many there are.
+    // Undelivered resolutions are kept even beyond `RESOLVED_MAX`, so the webhook receives every one.
     let begin = |world: &mut TestCluster, resolved: bool| {
         for part in many.chunks(200) {
             let order = ReportAlerts {
@@ -499,7 +506,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
 }
 
 #[test]
-fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately() {
+fn a_groups_alert_uses_its_oldest_recently_measured_transaction_id() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);
@@ -511,7 +518,7 @@ fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately()
     let evaluation = leader.sees(&world);
     let details: Vec<&str> = evaluation.wrong.values().map(|raised| raised.detail.as_str()).collect();
     assert_eq!(details, [format!("{bach_mai}: over 400 million transactions old")]);
-    assert_eq!(evaluation.unknown.len(), 2, "of the other group nobody can tell");
+    assert_eq!(evaluation.unknown.len(), 2, "the other group has no recent measurement");
 
     leader.stats.insert(charite, aged(&world, 7));
     let later = leader.sees(&world);

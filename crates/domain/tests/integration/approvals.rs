@@ -55,7 +55,7 @@ fn decide(serial: u64, approve: bool) -> Command {
     }))
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let refused = RefusedCall {
         caller: BOB.into(),
@@ -71,7 +71,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// The part of the full log with each command about policies, and each of their refusals.
+/// Adds each policy command, and each of its refusals, to the full log.
 pub fn add_to_log(world: &mut TestCluster) {
     let refused = [
         Command::Policy(Order::Remove { name: name("none") }),
@@ -85,7 +85,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     }
 }
 
-/// With the operators bob and cam.
+/// A cluster with the operators bob and cam.
 fn hospital() -> TestCluster {
     let mut world = TestCluster::hospital();
     for (token, who) in [("0000000000b0", "bob"), ("0000000000c0", "cam")] {
@@ -174,7 +174,8 @@ fn approvals_are_bounded() {
         for serial in round * most..(round + 1) * most {
             by(&mut world, BOB, request(serial, Action::DeleteTenant)).unwrap();
         }
-        by(&mut world, BOB, request(round * most, Action::DeleteTenant)).expect("a repeat is no new one");
+        by(&mut world, BOB, request(round * most, Action::DeleteTenant))
+            .expect("a repeated request does not count as a new one");
         assert_refused(by(&mut world, BOB, request(255, Action::DeleteTenant)), "too many");
         world.now += approval::PENDING_MS;
     }

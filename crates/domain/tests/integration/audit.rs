@@ -30,7 +30,7 @@ fn verdict(world: &TestCluster, records: &[Record]) -> Result<(), String> {
 }
 
 #[test]
-fn an_untouched_chain_verifies_and_says_what_happened() {
+fn an_untouched_chain_verifies_and_lists_the_actions() {
     let (world, records) = records();
     assert_eq!(verdict(&world, &records), Ok(()));
     let first = decode(&records[0].canonical).unwrap();
@@ -78,7 +78,7 @@ fn a_record_left_out_doubled_swapped_or_cut_off_is_found() {
 }
 
 #[test]
-fn a_chain_made_anew_over_changed_bytes_misses_the_head() {
+fn a_chain_rebuilt_from_changed_records_does_not_match_the_head() {
     let (world, records) = records();
     let mut head = reeve_domain::audit::Head::default();
     let forged: Vec<Record> = records
@@ -93,7 +93,7 @@ fn a_chain_made_anew_over_changed_bytes_misses_the_head() {
 }
 
 #[test]
-fn canonical_bytes_are_read_back_whole_or_not_at_all() {
+fn truncated_or_extended_canonical_bytes_are_refused() {
     let (_, records) = records();
     let bytes = &records[0].canonical;
     for cut in 0..bytes.len() {

@@ -36,7 +36,7 @@ fn verified(problems: &[&str], error: Option<&str>) -> Command {
     }))
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let settings = Settings {
         regional_store: Some(name("vn")),
@@ -82,7 +82,7 @@ fn a_regions_records_wait_for_its_own_store_and_residency_counts_where_they_went
     assert_refused(world.backup(remove(false)), "audit store of region vn");
     world.backup(remove(true)).unwrap();
     assert!(chosen(&world, "vn").unwrap_err().contains("was removed"));
-    // The same folder in another region does not take its place.
+    // A store with the same name and folder in another region does not replace the removed one.
     world.backup(backup::Command::AddStore(folder_store("vn", "eu"))).unwrap();
     assert!(chosen(&world, "vn").is_err());
     world.say(configure(Settings { clear_region: Some(name("vn")), ..Settings::default() }));

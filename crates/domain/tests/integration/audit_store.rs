@@ -1,4 +1,4 @@
-//! The choice of the audit store, members' heads, the alerts about auditing, and the pages of a search.
+//! Tests the choice of the audit store, members' chain heads, the alerts about auditing, and search paging.
 
 use reeve_domain::audit::store::layout::PartName;
 use reeve_domain::audit::store::reports::{self, Report, Reports};
@@ -34,7 +34,7 @@ fn broken() -> Command {
     Command::AuditStore(Order::Break { member, detail })
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("AuditStore", use_store("vn")),
@@ -153,7 +153,7 @@ fn each_fault_has_its_alert_and_its_caveat() {
 }
 
 #[test]
-fn only_the_exact_name_of_a_part_is_read_back() {
+fn only_a_parts_exact_object_name_parses() {
     for tenant in [None, Some(tenant(1))] {
         let part = PartName {
             last: Stamp(1_795_472_100_009),

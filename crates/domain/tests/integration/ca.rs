@@ -29,7 +29,7 @@ fn renew(replaces: &str, keep: bool) -> Order {
     })
 }
 
-/// One of each, in an order in which the first is refused and all others that change something succeed.
+/// One command of each kind. In this order the first is refused, and all others that change something succeed.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Ca.Finish", Order::Finish(GATE)),
@@ -79,7 +79,7 @@ fn a_renewal_replaces_only_the_issuing_ca_that_it_saw() {
 }
 
 #[test]
-fn each_step_waits_for_everyone_that_it_would_cut_off() {
+fn each_step_waits_for_every_principal_that_it_would_cut_off() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     assert_refused(send(&mut world, Order::Switch(FORCE)), "no rotation");
     send(&mut world, start()).unwrap();
@@ -98,7 +98,7 @@ fn each_step_waits_for_everyone_that_it_would_cut_off() {
     assert_eq!(world.state.cluster.issuing_key, Some(sealed("new issuing")));
     assert_refused(send(&mut world, Order::Switch(FORCE)), "issues already");
 
-    // A confirmation of the stage before does not count, and neither does a principal without a valid certificate.
+    // A confirmation of the previous stage does not count. A principal with an expired certificate is not waited for.
     let (vn, eu) = ("spiffe://hospital/agent/vn-1", "spiffe://hospital/agent/eu-1");
     confirm(&mut world, vn, trusting);
     let expired = Validity { issued: Stamp(0), expires: Stamp(1) };

@@ -1,4 +1,4 @@
-//! Change streams: when they may be created and may run, and what follows from their tenants' lives.
+//! Tests when change streams may be created and may run, and how they follow their tenants' life cycle.
 
 use reeve_domain::backup;
 use reeve_domain::backup::restore::{CloneTenant, Point};
@@ -94,7 +94,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     announce_steps(world, &[cdc::CAPABILITY]);
 }
 
-/// Every agent lists these too.
+/// Makes every agent also announce these steps.
 pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
     let members = world.state.groups.values().flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
@@ -104,7 +104,7 @@ pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
     }
 }
 
-/// Every tenant allows the region `vn`.
+/// A cluster in which every tenant allows the region `vn`.
 pub fn world() -> TestCluster {
     let mut world = cluster();
     upgrade_agents(&mut world);
@@ -159,7 +159,7 @@ pub fn assert_held(world: &TestCluster, number: u64, phase: Phase, text: &str, i
     assert!(found.0 == phase && found.1.contains(text) && found.2 == is_ordered, "{found:?}");
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let masked = Spec { tables: vec!["public.visit".to_owned()], mask: Some(vec![1, 2]), ..of_channel(2) };
     let of_own = |action| manage(&id(1), Some(1), action);
@@ -205,7 +205,7 @@ pub fn add_to_log(world: &mut TestCluster) {
 }
 
 #[test]
-fn a_stream_needs_an_allowed_host_and_region_new_agents_and_room() {
+fn a_stream_needs_an_allowed_host_and_region_new_agents_and_capacity() {
     let mut old = cluster();
     assert_refused(old.say(create(own(1))).outcome, "not an allowed host");
     done(&mut old, allow_loopback(true));
@@ -251,7 +251,7 @@ fn a_stream_needs_an_allowed_host_and_region_new_agents_and_room() {
 }
 
 #[test]
-fn a_sink_counts_after_its_stream_and_its_tenant_are_gone() {
+fn a_sink_is_remembered_after_its_stream_and_its_tenant_are_gone() {
     use crate::backups::lineage::family;
 
     let mut world = world();
@@ -269,7 +269,7 @@ fn a_sink_counts_after_its_stream_and_its_tenant_are_gone() {
         family(world, 1).sinks.into_iter().map(|(_, sink)| sink.url).collect()
     };
     assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
-    // Release 0.2 left only the audit record of a tenant's own stream.
+    // Release 0.2 stored no former sinks. The audit log then reveals only that of the tenant's own stream.
     world.state.former_sinks.clear();
     assert_eq!(urls(&world), ["http://localhost:10"]);
 }
@@ -309,7 +309,7 @@ fn a_refused_stream_leaves_only_its_reason_and_raises_no_wal_level() {
 }
 
 #[test]
-fn little_of_a_report_is_committed_and_only_the_primarys() {
+fn only_significant_changes_in_the_primarys_report_are_committed() {
     let mut world = world();
     done(&mut world, create(own(1)));
     let start = world.now;
@@ -483,7 +483,7 @@ fn a_restore_and_a_move_begin_a_generation_and_a_deletion_ends_the_stream() {
 }
 
 #[test]
-fn a_channels_stream_has_later_tenants_but_no_copies() {
+fn a_channels_stream_covers_later_tenants_but_not_copies() {
     let mut world = world();
     done(&mut world, create(of_channel(1)));
     done(&mut world, create(own(2)));
@@ -541,7 +541,7 @@ fn a_standby_that_is_not_ready_is_named_with_the_remedy() {
     done(&mut world, create(own(1)));
     done(&mut world, news(&id(1), 1, News::Position(at(5, 1))));
     let (world, slot) = (world.with_standbys(), format!("reeve_{}_1", id(1)));
-    // The major version, a setting of vn-2, whether its agent is current and it has the slot, and the warning.
+    // Columns: major version, a setting of vn-2, whether its agent is current, whether it has the slot, the warning.
     for (version, setting, is_current, has_slot, expected) in [
         ("16.4", None, true, false, None),
         ("18.1", None, true, true, None),

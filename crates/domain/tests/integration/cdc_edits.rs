@@ -22,7 +22,7 @@ use crate::cdc::{
 };
 use crate::fixture::{TestCluster, name};
 
-/// The streams of this spec are accepted, and their agents can edit.
+/// A cluster in which this spec's streams are accepted, and whose agents support edits.
 fn running(spec: Spec) -> TestCluster {
     let mut world = world();
     announce_steps(&mut world, &[cdc::EDIT_CAPABILITY]);
@@ -60,7 +60,7 @@ fn table(name: &str) -> impl FnOnce(&mut Spec) {
     move |spec| spec.tables = tables
 }
 
-/// Commits what the leader would of one report by the stream's primary. Returns whether that was anything.
+/// Handles one report from the stream's primary as the leader would. Returns whether anything was committed.
 fn report(world: &mut TestCluster, stream: &StreamId, fill: impl FnOnce(&mut Observed)) -> bool {
     let state = &world.state;
     let (group, generation) = match state.cdc.streams.get(stream) {
@@ -86,7 +86,7 @@ fn earlier(world: &TestCluster, number: u64) -> Vec<String> {
     edits(world).earlier_of(&stream).map(|old| old.tables.join(" ")).collect()
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let spec = Spec { credentials: vec!["bearer_token".to_owned()], ..own(3) };
     let edited =
@@ -104,7 +104,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn an_edit_of_tables_takes_effect_as_a_whole_after_its_check() {
+fn an_edit_of_tables_takes_effect_atomically_after_its_check() {
     let mut world = running(own(1));
     report(&mut world, &id(1), |seen| seen.position = Some(at(7, 1)));
     let hash = |world: &TestCluster| edits(world).rules_hash(&streams_of(world, 1)[0]);
@@ -169,7 +169,7 @@ fn a_channels_edit_needs_every_tenant_and_keeps_earlier_rules_once() {
     assert_eq!(earlier(&world, 2), ["", "public.a"]);
     assert_eq!(edits(&world).earlier.len(), 2);
 
-    // The tenant that it waits for is deleted.
+    // The edit waits for a tenant that is then deleted.
     let number = propose(&mut world, table("c"));
     check(&mut world, &members[0], number, "");
     check(&mut world, &members[1], number, "");

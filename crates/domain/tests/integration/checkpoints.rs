@@ -42,7 +42,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     orders.map(|(name, order)| (name, Command::Checkpoint(order))).into()
 }
 
-/// Whether it made an audit record.
+/// Sends a command, and returns whether it made an audit record.
 fn send(world: &mut TestCluster, order: Order) -> Result<bool, Refusal> {
     let applied = world.say(Command::Checkpoint(order));
     applied.outcome.map(|_| applied.record.is_some())
@@ -53,7 +53,7 @@ fn write(world: &mut TestCluster, number: u64) {
     assert!(send(world, order).unwrap());
 }
 
-/// Whether a checkpoint is due, and whether it is overdue, after so much more time.
+/// Advances time by `ms`. Returns whether a checkpoint is due, and whether it is overdue.
 fn after(world: &mut TestCluster, ms: u64) -> (bool, bool) {
     world.now += ms;
     let (state, now) = (&world.state, Stamp(world.now));
@@ -97,7 +97,7 @@ fn a_request_stays_until_a_checkpoint_covers_it_and_a_failure_is_recorded_once()
     assert_eq!(detail.as_deref(), Some("the store is full"));
     write(&mut world, 3);
     assert_eq!(after(&mut world, DAY), (false, false));
-    // From a leader that was replaced.
+    // This record comes from a leader that has been replaced.
     assert!(!send(&mut world, record(2, 1_000, earlier)).unwrap());
 }
 

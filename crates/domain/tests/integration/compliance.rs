@@ -21,7 +21,7 @@ use crate::backups::fixture::{DAY, announce, cluster, identity, tenant};
 use crate::backups::lineage::family;
 use crate::fixture::{TestCluster, name};
 
-/// Tenant 1's report. With `is_observed`, its agent has just checked it.
+/// Tenant 1's report. With `is_observed`, its agent has just checked the tenant.
 pub fn report<'a>(
     world: &'a TestCluster,
     is_observed: bool,
@@ -65,7 +65,7 @@ pub fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str)
 }
 
 #[test]
-fn what_no_agent_has_seen_is_not_checked_and_a_finding_fails() {
+fn a_tenant_without_agent_reports_is_not_checked_and_a_finding_fails() {
     let mut world = cluster();
     let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
     for line in ["tls", "encryption_at_rest", "isolation", "restore_drill", "residency"] {

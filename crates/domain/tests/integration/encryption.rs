@@ -77,7 +77,7 @@ fn two_groups() -> TestCluster {
 }
 
 #[test]
-fn a_member_is_as_good_as_its_worst_folder_or_its_attestation() {
+fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     let mut world = cluster();
     assert_eq!(status(&world, "vn-1"), Status::NotChecked);
     detect(&mut world, "vn-1", Status::Encrypted, Status::NotEncrypted);
@@ -86,7 +86,7 @@ fn a_member_is_as_good_as_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
     assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
-    // It may have joined from another host.
+    // An agent that enrolls again may be on another host.
     world.enrol("vn-1", "vn").outcome.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
     detect(&mut world, "vn-1", Status::Encrypted, Status::Encrypted);
@@ -167,7 +167,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
 }
 
 #[test]
-fn a_new_standby_is_held_back_until_it_is_encrypted_and_never_again() {
+fn a_new_standby_is_held_back_only_until_it_is_first_encrypted() {
     let mut world = cluster();
     let held = |world: &TestCluster, member: &str| {
         encryption::is_held_back(&world.state, &world.state.groups[&name("vn-1")], &name(member))

@@ -45,7 +45,7 @@ fn revoke(number: u8) -> Command {
     Command::Identity(Order::RevokeEnrollmentToken(id(number)))
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("Identity.CreateEnrollmentToken", create(1, &[1], Some("ehr"))),

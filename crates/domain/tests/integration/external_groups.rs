@@ -96,7 +96,7 @@ fn read_only(facts: &mut Facts) {
 #[test]
 fn the_first_agent_fixes_the_kind_of_a_group() {
     let mut world = founded();
-    // A token of the wrong kind is not spent, and does not stand in the way of the right one.
+    // A token of the wrong kind is not used up, and does not block a token of the right kind.
     world.say(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
     assert_refused(world.say_as(Actor::Joiner, redeem(1, true)), "a token with --external");
     world.say(mint(2, "rds-1", "rds", "vn", true)).outcome.unwrap();

@@ -1,4 +1,5 @@
-//! What cannot work on an external group is refused with its reason, raises no alert, and never shows as passed.
+//! A feature that cannot work on an external group is refused with a reason, raises no alert, and never shows
+//! as passed.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,7 @@ fn world(capabilities: &[&str]) -> TestCluster {
     world
 }
 
-/// The same with tenant 1 on the external group.
+/// Like `world`, with tenant 1 on the external group.
 fn moved(capabilities: &[&str]) -> TestCluster {
     let mut world = world(capabilities);
     let moving = start_move(&mut world, EXTERNAL).unwrap();
@@ -152,7 +153,7 @@ fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
     world.push(VERSIONS, push).map(drop)
 }
 
-/// Gives tenant 1 a need, and returns once it has it.
+/// Makes tenant 1 depend on a feature, and returns once that has taken effect.
 type Need = fn(&mut TestCluster) -> Result<(), Refusal>;
 
 /// Each need, the feature that serves it, and the capability that provides that feature.
@@ -194,7 +195,7 @@ fn each_capability_changes_only_its_features() {
 }
 
 #[test]
-fn a_tenant_neither_gets_a_need_that_its_group_cannot_serve_nor_moves_there_with_one() {
+fn a_tenant_neither_starts_using_a_feature_its_group_lacks_nor_moves_to_such_a_group() {
     for (need, feature, capability) in NEEDS {
         assert_refused(need(&mut moved(&["pg_dump"])), &refusal_of(feature));
 
@@ -271,7 +272,7 @@ fn placement_skips_a_group_that_cannot_serve_a_tenant_and_says_why_if_no_other_c
 }
 
 #[test]
-fn the_server_is_not_reeves_to_configure() {
+fn an_external_server_cannot_be_configured() {
     let mut world = world(&["pg_dump"]);
     for (command, feature) in [
         (configure(EXTERNAL, "work_mem=8MB"), Feature::Settings),
@@ -380,7 +381,7 @@ fn an_unusable_server_has_one_alert_with_the_agents_reason() {
 }
 
 #[test]
-fn the_compliance_report_passes_nothing_that_is_the_providers() {
+fn the_compliance_report_passes_no_check_that_depends_on_the_provider() {
     let mut world = moved(&["pg_dump"]);
     for (line, evidence) in [
         ("tls", "pg_hba.conf is the provider's"),

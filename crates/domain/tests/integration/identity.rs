@@ -47,7 +47,7 @@ pub fn vera(secret: u8, role: Role) -> sso::SignIn {
     }
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let limited =
         token::Create { tenants: [TenantId::from_random(1)].into(), ..create_token(1, Role::Operator) };
@@ -69,10 +69,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     orders.map(|(what, order)| (what, Command::Identity(order))).into()
 }
 
-/// The part of the full log in which tokens and sessions come and go.
+/// The part of the full log in which tokens and sessions are created and ended.
 pub fn add_to_log(world: &mut TestCluster) {
     for (what, command) in commands() {
-        // Its refusal is of a kind that State does not remember.
+        // Skip this command, because State does not store its kind of refusal.
         if what != "Identity.parent" {
             world.say(command);
         }
@@ -218,7 +218,7 @@ fn enrolling_again_does_not_revive_sessions_or_links() {
 }
 
 #[test]
-fn a_link_from_single_sign_on_neither_outlives_nor_freshens_it() {
+fn a_link_from_single_sign_on_neither_outlives_nor_renews_it() {
     let mut world = TestCluster::with_regions(&[]);
     let (id, start) = (vera(0, Role::Admin).principal, world.now);
     run(&mut world, "", Order::SignIn(vera(1, Role::Admin))).unwrap();

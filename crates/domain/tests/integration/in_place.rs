@@ -31,14 +31,14 @@ fn a_refused_update_leaves_the_state_as_it_was() {
         let mut before = world.state.clone();
         let applied = world.say(Command::UpdateTenant(order));
         assert!(applied.outcome.is_err() && applied.record.is_none(), "{applied:?}");
-        // Log time goes on with every entry.
+        // Every entry advances log time, even a refused one.
         before.clock = world.state.clock;
         assert_eq!(world.state, before);
     }
 }
 
 #[test]
-fn an_update_says_what_it_was_before_and_is_after() {
+fn an_updates_audit_record_has_the_tenant_before_and_after() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();

@@ -1,4 +1,4 @@
-//! Damage in members' databases: how it is recorded and ends, and what it protects.
+//! Tests how damage in members' databases is recorded and cleared, and how healthy copies are protected.
 
 use reeve_domain::backup;
 use reeve_domain::backup::restore::Point;
@@ -124,7 +124,7 @@ fn no_command_gives_up_a_healthy_member_for_a_damaged_one() {
     let reinit = || Action::Reinit(name("vn-2"));
     let failover =
         |target: Option<&str>| Action::Failover { target: target.map(name), accept_data_loss: false };
-    // The damaged members, the one that is down, the command, and whether it is refused.
+    // Columns: the damaged members, the member that is down, the command, and whether it is refused.
     let cases: [(&[&str], &str, Action, bool); 11] = [
         (&["vn-1"], "", reinit(), true),
         (&["vn-2"], "", reinit(), false),

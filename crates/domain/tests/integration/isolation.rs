@@ -18,7 +18,7 @@ fn found(rule: Rule, tenant: Option<u64>, subject: &str) -> ObservedFinding {
     ObservedFinding { rule, tenant: tenant.map(id), subject: subject.to_owned(), detail: String::new() }
 }
 
-/// Two hospitals that are served by one instance.
+/// Two active tenants on one instance.
 fn two() -> TestCluster {
     let mut world = TestCluster::with_regions(&["vn"]);
     for (serial, slug) in [(1, "cho-ray"), (2, "bach-mai")] {
@@ -54,7 +54,7 @@ fn a_finding_opens_closes_and_comes_back_under_the_same_id() {
         ("isolation.report", "isolation/vn-1", format!("opened {} F1 {}", known.id, grant.subject))
     );
     assert!(known.is_open() && known.times == 1 && known.group == name("vn-1"));
-    assert_eq!(world.find("vn-1", vec![grant.clone()]), None, "it was said already");
+    assert_eq!(world.find("vn-1", vec![grant.clone()]), None, "the finding is already open");
 
     world.now += 60_000;
     world.find("vn-1", vec![]).unwrap();
@@ -91,7 +91,7 @@ fn a_report_that_comes_twice_or_late_changes_nothing() {
 }
 
 #[test]
-fn nobody_closes_what_another_agent_found() {
+fn an_agent_cannot_close_another_agents_finding() {
     let mut world = two();
     world.enrol("eu-1", "vn");
     world.up("eu-1", true);
@@ -100,14 +100,14 @@ fn nobody_closes_what_another_agent_found() {
     let order = ReportFindings { agent: name("eu-1"), opened: vec![], closed: vec![theirs] };
     let refused = say(&mut world, "eu-1", order);
     assert!(matches!(refused.outcome, Err(Refusal::Fenced(_))), "{refused:?}");
-    assert_eq!(world.find("eu-1", vec![]), None, "and a clean round of its own says nothing of it");
-    // The same thing on another instance is another finding.
+    assert_eq!(world.find("eu-1", vec![]), None, "a clean check must not close it either");
+    // The same violation on another instance is a separate finding.
     world.find("eu-1", vec![found(Rule::Hba, None, "open")]).unwrap();
     assert_eq!(world.state.findings.len(), 2);
 }
 
 #[test]
-fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
+fn a_suspended_tenant_resumes_only_without_findings_of_its_own() {
     let mut world = two();
     for serial in [1, 2] {
         let command = Command::SuspendTenant { tenant: id(serial), etag: String::new() };
@@ -124,14 +124,14 @@ fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
     assert!(matches!(&refused, Refusal::NotIsolated { tenant, .. } if *tenant == id(1)));
     assert!(refused.to_string().contains("F13: extension dblink"), "{refused}");
     assert_eq!(world.state, before);
-    assert!(resume(&mut world, 2).outcome.is_ok(), "a neighbour's wall is not its own");
+    assert!(resume(&mut world, 2).outcome.is_ok(), "another tenant's finding does not block it");
 
     world.find("vn-1", vec![]).unwrap();
-    assert!(resume(&mut world, 1).outcome.is_ok(), "it was mended");
+    assert!(resume(&mut world, 1).outcome.is_ok(), "the finding is closed");
 }
 
 #[test]
-fn what_is_everybodys_bars_everybody_when_it_is_critical_and_nobody_otherwise() {
+fn an_instance_wide_finding_blocks_tenants_only_if_it_is_critical() {
     for rule in Rule::ALL {
         let everybodys = found(rule, None, "x");
         assert_eq!(everybodys.bars(&id(1)), rule.severity() == Severity::Critical, "{rule}");
@@ -144,24 +144,24 @@ fn what_is_everybodys_bars_everybody_when_it_is_critical_and_nobody_otherwise() 
 }
 
 #[test]
-fn who_came_while_the_agent_looked_is_not_taken_for_an_intruder() {
+fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     let mut world = two();
     let unknown = |serial: u64| found(Rule::Unknown, Some(serial), &format!("{NOBODYS}role t_{serial:012x}"));
     assert_eq!(world.find("vn-1", vec![unknown(1), unknown(2)]), None);
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
-    // Nor when the agent's word comes to a leader that knows more than the node it came by.
+    // The same holds if the leader knows the tenant, and the node that forwarded the report did not yet.
     let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
     assert!(say(&mut world, "vn-1", order).record.is_none());
-    // A wrong owner is one, whoever is known.
+    // A wrong owner is a finding even if the tenant is known.
     let owner = found(Rule::Unknown, Some(1), "owner of database t_000000000001: somebody");
     world.find("vn-1", vec![owner, unknown(3)]).unwrap();
     assert_eq!(world.state.findings.len(), 2);
 }
 
 #[test]
-fn who_has_more_findings_than_are_told_keeps_nobody_elses_open() {
+fn a_truncated_report_keeps_only_that_tenants_findings_of_that_rule_open() {
     let mut world = two();
     let setting = |of, n| found(Rule::RoleSetting, Some(of), &format!("role {of}: setting {n}"));
     let more = |of| ObservedFinding::more(Rule::RoleSetting, Some(id(of)));
@@ -173,19 +173,19 @@ fn who_has_more_findings_than_are_told_keeps_nobody_elses_open() {
     };
     assert_eq!((open(&world, 1), open(&world, 2)), (3, 2));
 
-    // The first one's are told no more, and may be there still; the other is mended.
+    // Tenant 1's list is truncated, so its unlisted findings stay open. Tenant 2's are repaired, and close.
     world.find("vn-1", vec![setting(1, 3), more(1)]).unwrap();
     assert_eq!((open(&world, 1), open(&world, 2)), (4, 0));
     let other_rule = found(Rule::Grant, Some(1), "x");
     world.find("vn-1", vec![other_rule, more(1)]).unwrap();
     world.find("vn-1", vec![more(1)]).unwrap();
-    assert_eq!(open(&world, 1), 4, "of another rule all is told");
+    assert_eq!(open(&world, 1), 4, "the other rule's list is complete, so its finding closes");
     world.find("vn-1", vec![]).unwrap();
     assert_eq!(open(&world, 1), 0);
 }
 
 #[test]
-fn there_is_an_end_to_what_is_kept() {
+fn stored_findings_are_bounded() {
     let mut world = two();
     let many = |from: usize, to: usize| -> Vec<ObservedFinding> {
         let one = |i: usize| found(Rule::Unknown, None, &format!("role {i}"));
@@ -207,7 +207,7 @@ fn there_is_an_end_to_what_is_kept() {
     let closed = world.state.findings.values().filter(|f| !f.is_open()).count();
     assert_eq!((world.state.findings.len() - closed, closed), (OPEN_MAX, CLOSED_MAX));
     let oldest = world.state.findings.values().filter_map(|f| f.closed).min().unwrap();
-    assert_eq!(oldest.0, world.now - 1, "the oldest went first");
+    assert_eq!(oldest.0, world.now - 1, "the oldest are dropped first");
     let long = ReportFindings {
         agent: name("vn-1"),
         opened: vec![found(Rule::Hba, None, &"x".repeat(241))],
@@ -221,7 +221,7 @@ fn there_is_an_end_to_what_is_kept() {
 }
 
 #[test]
-fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
+fn a_scan_is_read_only_and_the_tenant_is_served_meanwhile() {
     let mut world = two();
     let serves = |world: &TestCluster| {
         let slug = Slug::parse("cho-ray").unwrap();
@@ -239,7 +239,7 @@ fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
     assert_eq!(world.state.operations[&world.operation(7)].status, Status::Done);
     assert_eq!(world.state.tenants[&id(1)].operation, None);
 
-    // It fails: nothing is taken back, nobody is asked, and the tenant is as it was.
+    // A failed or cancelled scan has nothing to undo, needs no operator, and leaves the tenant unchanged.
     for (operation, how) in [(9, Outcome::Failed), (10, Outcome::Done)] {
         assert!(scan(&mut world, 1, operation).outcome.is_ok());
         world.report(&world.operation(operation), how);

@@ -31,7 +31,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     }
 }
 
-/// The active ring, as the next generation, with these new keys.
+/// Returns the next generation of the active ring, with these keys added.
 fn next(state: &State, added: &[(&str, Kind)]) -> Ring {
     let mut ring = state.keys.ring.as_deref().cloned().unwrap_or_else(|| Ring {
         first: "k1".into(),
@@ -108,7 +108,7 @@ fn under(kid: &str, old: &Sealed) -> Option<Sealed> {
     Sealed::new(Parts { kid, nonce: &nonce[..12], ..old.parts() })
 }
 
-/// Calls `commit` for each batch of a whole pass.
+/// Rewraps every secret, calling `commit` for each batch.
 fn rewrap_all(mut state: State, kid: &str, mut commit: impl FnMut(Rewrap) -> State) -> State {
     let mut after = None;
     loop {
@@ -164,7 +164,7 @@ fn recovery() -> Option<Recovery> {
     Some(Recovery { id: "recovery/1".into(), wrapped_key: "cg==".into() })
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let ring = Ring {
         provider: vault(),
@@ -209,7 +209,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     }
 }
 
-/// Fails for a new place of a secret in State that `rewrap::visit_others` lacks, once the full log puts one there.
+/// Fails if the full log stores a secret in a field of State that `rewrap::visit_others` does not visit.
 #[test]
 fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
     let (mut state, mut most) = (State::default(), 0);
@@ -233,9 +233,9 @@ fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
     assert!(most > 10, "{most}");
 }
 
-/// Fails when a field of a secret is added anywhere, until it is listed here and rotated.
+/// Fails when a secret field is added anywhere, until it is listed here and rotated.
 #[test]
-fn every_field_of_a_secret_is_known() {
+fn every_secret_field_is_listed() {
     let known = [
         ("audit/record.rs", 1),   // Under a tenant's audit key, and never in State.
         ("backup/deleted.rs", 3), // A command.

@@ -1,4 +1,4 @@
-//! Personal logins: who may have and end them, and when they end by themselves.
+//! Tests which principals may create and end personal logins, and when a login ends automatically.
 
 use reeve_domain::access::database_login::{self, Access, Create, Order, Status};
 use reeve_domain::access::identity::session::{self, Session};
@@ -63,7 +63,7 @@ fn open(state: &State, group: &str, now: u64) -> usize {
     database_login::of_group(state, &name(group), Stamp(now)).count()
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let signed_in =
         Create { access: Access::ReadWrite, session: Some(SessionId::from_random(1)), ..order(2, HOUR) };

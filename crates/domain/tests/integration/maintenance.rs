@@ -1,4 +1,4 @@
-//! Maintenance runs: the throttle, cancelling and retrying, giving way, and the verdict on a check.
+//! Tests maintenance runs: throttling, cancelling, retrying, yielding to other operations, and a check's verdict.
 
 use reeve_domain::group::integrity::{self, Check, Reports};
 use reeve_domain::ids::MaintenanceId;
@@ -69,7 +69,7 @@ fn run(world: &TestCluster) -> &Run {
     maintenance::get(&world.state, &id(1)).unwrap()
 }
 
-/// Begins with the tenants that are due, as the controller does.
+/// Starts maintenance on the tenants that are due, as the controller does.
 fn advance(world: &mut TestCluster) -> Vec<TenantId> {
     let due = plan::due(&world.state);
     for (id, tenant) in due.clone() {

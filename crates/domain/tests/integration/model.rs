@@ -1,4 +1,4 @@
-//! Random commands against a simple model; the same log replayed twice, or from a snapshot at any index.
+//! Runs random commands against a simple model, and checks that replays from the start or from any snapshot agree.
 
 use std::collections::BTreeMap;
 
@@ -58,28 +58,28 @@ fn act() -> impl Strategy<Value = ModelAction> {
     ]
 }
 
-/// What the model knows of one tenant: how far its operation is, and which way it goes.
+/// A tenant's state in the model, including the progress and direction of its operation.
 #[derive(Clone, Debug, PartialEq)]
 enum TenantPhase {
-    /// Steps done of seven.
+    /// Onboarding, with the number of steps done out of seven.
     Coming(u32),
-    /// Steps left to undo, absence proof included.
+    /// Rolling back an onboarding, with the number of steps left, including the final check that nothing remains.
     Going(u32),
     Active,
     Suspended,
-    /// Offboarding: steps done of four.
+    /// Offboarding, with the number of steps done out of four.
     Leaving(u32),
-    /// Waits for a person, on its way to where it was going.
+    /// Waiting for an operator. Holds the phase in which the operation got stuck.
     Stuck(Box<TenantPhase>),
-    /// Its walls are looked at: looks done of two. It lives on meanwhile.
+    /// Being scanned. Holds the tenant's underlying phase, and the number of checks done out of two.
     Scanned(Box<TenantPhase>, u32),
-    /// Its doors are changed, or changed back; it lives on meanwhile.
+    /// An allowlist change is being applied or undone. Holds the tenant's underlying phase.
     Allowed(Box<TenantPhase>, bool),
-    /// Its password is changed; it lives on meanwhile.
+    /// The password is being rotated. Holds the tenant's underlying phase.
     Rotated(Box<TenantPhase>, Rotation),
 }
 
-/// How far a change of a leaked password is.
+/// The progress of the rotation of a leaked password.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rotation {
     Prepares,
@@ -87,21 +87,21 @@ enum Rotation {
     TakesBack,
 }
 
-/// The honest model: a list of tenants by slug, and nothing clever.
+/// The reference model: a plain map of tenants by slug.
 #[derive(Default)]
 struct Model {
     tenants: BTreeMap<String, TenantPhase>,
     operations: BTreeMap<OperationId, String>,
     fenced: [bool; 2],
-    /// Whether a critical finding of the instance of "vn" is open.
+    /// Whether the instance in `vn` has an open critical finding.
     barred: bool,
     requests: BTreeMap<u8, u8>,
-    /// The version of each tenant's password, where it is not the first.
+    /// The version of each tenant's password, if it is not the first.
     passwords: BTreeMap<String, u64>,
 }
 
 impl Model {
-    /// Steps that must be undone when an onboarding turns back while step `at` is open.
+    /// The number of steps to undo when an onboarding rolls back while step `at` is open.
     fn to_undo(at: u32) -> u32 {
         (at + 1).min(3) + 1
     }
@@ -147,7 +147,7 @@ impl Model {
             Some(life @ (TenantPhase::Allowed(_, true) | TenantPhase::Rotated(..))) => {
                 TenantPhase::Stuck(Box::new(life.clone()))
             }
-            other => panic!("nothing of {other:?} can fail"),
+            other => panic!("{other:?} has no step that can fail"),
         };
         self.tenants.insert(slug.to_owned(), next);
     }
@@ -237,7 +237,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let applied = world.cancel(&operation);
             let next = match model.tenants.get(&slug) {
                 Some(TenantPhase::Coming(at)) => TenantPhase::Going(Model::to_undo(*at)),
-                // Absence could not be proved: everything is undone once more before it is proved again.
+                // The final check found leftovers, so every step is undone again before the check is repeated.
                 Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => TenantPhase::Going(4),
                 Some(TenantPhase::Stuck(was))
                     if !matches!(
@@ -329,7 +329,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 turn: SchedulingOptions::default(),
             }));
             let free = match model.tenants.get(slug).cloned() {
-                // A leak waits for no person: the change that does gives way.
+                // A rotation for a leak replaces a stuck rotation, without waiting for an operator.
                 Some(TenantPhase::Stuck(was)) => match *was {
                     TenantPhase::Rotated(life, _) => Some(*life),
                     _ => None,
@@ -381,7 +381,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         }
         ModelAction::Timeout { nth } => {
             let Some(operation) = pick(nth) else { return };
-            // The last try is left alone: the model does not count tries.
+            // Never time out the last attempt, because the model does not count attempts.
             let tries = world.state.operations[&operation].open_step().map_or(0, |(step, _)| step.attempt);
             if tries < 5 {
                 world.timeout(&operation);
@@ -450,7 +450,7 @@ fn compare(world: &TestCluster, model: &Model) {
     assert_eq!(placed, state.tenants.len(), "a placement is left over or missing");
 }
 
-/// One record for each change, in a chain that verifies.
+/// Checks that each change has one audit record, and that the chain verifies.
 fn check_audit(world: &TestCluster) {
     let mut verifiers: BTreeMap<String, Verifier> = BTreeMap::new();
     let mut revision = 0;
@@ -475,7 +475,7 @@ fn replay(mut state: State, log: &[Entry]) -> State {
     state
 }
 
-/// What a snapshot does to a state, and what the log does to an entry.
+/// Serializes and deserializes a value, as a snapshot does with a State and the log with an entry.
 fn through_bytes<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
     rmp_serde::from_slice(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
@@ -484,7 +484,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_state_is_what_the_model_says(acts in prop::collection::vec(act(), 1..120), cut in any::<prop::sample::Index>()) {
+    fn the_state_matches_the_model(acts in prop::collection::vec(act(), 1..120), cut in any::<prop::sample::Index>()) {
         let world = play(&acts);
         check_audit(&world);
 

@@ -16,7 +16,7 @@ fn profile(email: &str) -> Profile {
     Profile { display_name: "Вера".into(), email: email.into() }
 }
 
-/// The number is the session's secret, its `sid` and its time at the provider.
+/// Builds a sign-in. `number` is used as the session's secret, its `sid` and its issue time at the provider.
 fn sign_in(number: u8, email: &str) -> Command {
     let session = ProviderSession {
         client: [7; 32],
@@ -44,7 +44,7 @@ fn refresh(is_confirmed: bool) -> Command {
     }))
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let withdraw = Withdraw {
         principal: VERA.into(),

@@ -17,7 +17,7 @@ use reeve_domain::{Applied, Command, Event, Stamp, TenantId};
 use crate::fixture::{self, TestCluster, name};
 
 #[test]
-fn stories_go_as_they_are_told() {
+fn each_script_produces_its_recorded_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     paths.sort();
@@ -187,7 +187,7 @@ impl ScriptRunner {
             "judge" => return self.show_decision(serial(1)),
             "orders" => return self.orders(words[1]),
             "allowlist" => return self.allowlist(words[1]),
-            other => panic!("no such word in a story: {other}"),
+            other => panic!("unknown command in a script: {other}"),
         };
         self.say(line, &applied);
     }

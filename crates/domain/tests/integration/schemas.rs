@@ -122,7 +122,7 @@ fn replace_is_not_suggested_when_a_tenant_prevents_it() {
 #[test]
 fn down_scripts_repeatables_and_seeds_follow_later_pushes() {
     let mut world = pushed_world();
-    // Pushed: down script of a, repeatables, seeds. Then what the channel has.
+    // Columns: the pushed down script of a, repeatables and seeds, and then what the channel has afterwards.
     let steps = [
         (Some("d1"), "r1", Some("s1"), ("d1", "r1", "s1")),
         (Some("d2"), "r2 q", None, ("d2", "r2 q", "s1")),
@@ -215,7 +215,7 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
     const EMPTY: Folders = Some(&[]);
     const LAB_2: Folders = Some(&[("lab", 2)]);
     const LAB_5: Folders = Some(&[("lab", 5)]);
-    // Channel ehr is pushed. Agents vn-1 and vn-2, the wanted channel and version, and the group or the refusal.
+    // Channel ehr is pushed. Columns: agent vn-1, agent vn-2, the wanted channel and version, the group or the refusal.
     let cases = [
         (OLD, EMPTY, "ehr", 3, Ok("vn-2")),
         (OLD, OLD, "ehr", 0, Err("upgrade agent vn-1")),
@@ -276,7 +276,7 @@ fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
 }
 
 #[test]
-fn a_long_migration_error_is_kept_whole_since_version_9() {
+fn a_long_migration_error_is_not_truncated_since_version_9() {
     for (cluster_version, kept) in [(version::RELEASE_0_1 - 1, 400), (version::RELEASE_0_1, 1_500)] {
         let mut world = TestCluster::with_regions(&["vn"]);
         world.state.cluster.version = cluster_version;

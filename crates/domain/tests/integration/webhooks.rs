@@ -29,7 +29,7 @@ fn create(hook: &str) -> Order {
         url: sealed("webhook/billing/url"),
         secret: sealed("webhook/billing/secret"),
         ca_pem: String::new(),
-        // Those of release 0.2, as in the golden file.
+        // The event types of release 0.2, as in the golden file.
         types: EventType::ALL[..12].iter().copied().collect(),
         source: "192.0.2.1".into(),
         groups: vec!["finance".into()],
@@ -112,7 +112,7 @@ fn newest(world: &TestCluster) -> Data {
 }
 
 #[test]
-fn a_tenant_s_events_appear_when_the_change_has_happened() {
+fn a_tenants_events_appear_when_the_change_has_happened() {
     let (mut world, seen) = (subscribed(cluster()), &mut 0);
     world.create(4, "hue", "vn", None);
     let failed = world.operation(4);
@@ -278,7 +278,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
 }
 
 #[test]
-fn its_url_secrets_and_credentials_are_rewrapped() {
+fn a_webhooks_url_secrets_and_credentials_are_rewrapped() {
     let count = |world: &TestCluster| {
         let batch = keys::rewrap::plan(&world.state, "k2", Some(&tenant(u64::MAX)), |old| Some(old.clone()));
         batch.secrets.len()
@@ -326,7 +326,7 @@ fn extend(log: &mut EventLog, subjects: &str) {
     }
 }
 
-/// Delivers during these seconds. Subject `x` is not wanted. Returns the time and position of each request.
+/// Runs deliveries during these seconds, skipping subject `x`. Returns the time and position of each request.
 fn deliver(
     delivery: &mut Delivery,
     log: &EventLog,

@@ -48,7 +48,7 @@ fn with_channel_settings(search_path: &[&str], history_table: &str) -> Push {
     }
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let world = cluster();
     vec![

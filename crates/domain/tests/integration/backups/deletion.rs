@@ -87,7 +87,7 @@ fn a_deleted_tenant_is_forgotten_when_its_retention_ends() {
     for number in [1, 2] {
         delete(&mut world, number, number == 2);
     }
-    // Without a store, and without a backup, nothing is remembered.
+    // A tenant that is deleted without a store or a backup leaves no record.
     delete(&mut world, 3, false);
     assert_eq!(world.state.backups.keys().collect::<Vec<_>>(), [&tenant(1)]);
     let Stamp(until) = deleted::undelete_until(&world.state, &tenant(1)).unwrap();

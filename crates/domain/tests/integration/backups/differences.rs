@@ -38,7 +38,7 @@ pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> C
     Command::ReportStep(report)
 }
 
-/// The report of a load whose database lacks one version and has the next.
+/// The report of a load whose database has skipped one schema version and has the one after it.
 pub fn loaded_with_gap(world: &TestCluster, operation: &OperationId) -> Command {
     let mut report = world.step_report(operation, Outcome::Done).unwrap();
     let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {
@@ -79,7 +79,7 @@ fn accepting_differences_needs_version_10_and_an_agent_that_can() {
     assert_eq!(version::since(&report), version::RELEASE_0_2);
     world.say(report).outcome.unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
-        panic!("it is no restore");
+        panic!("not a restore");
     };
     assert!(restore.accept_differences);
     assert_eq!(restore.loaded.as_ref().unwrap().differences.len(), 1);

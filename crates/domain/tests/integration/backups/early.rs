@@ -21,7 +21,7 @@ fn onboard(world: &mut TestCluster, number: u64) {
     world.finish(&world.operation(number));
 }
 
-/// As a migration leaves it.
+/// Sets a tenant's schema version, as a migration would.
 fn set_version(world: &mut TestCluster, number: u64, version: u32) {
     let mut changed = Tenant::clone(&world.state.tenants[&tenant(number)]);
     (changed.schema.applied, changed.updated) = (version, Stamp(world.now));
@@ -124,7 +124,7 @@ fn ten_thousand_tenants_without_a_backup_start_a_few_at_a_time_and_a_new_one_goe
     let plan =
         |world: &TestCluster| schedule::plan(&world.state, &world.liveness_of(&groups), Stamp(world.now));
 
-    // These are older than the store.
+    // These tenants were created before the store was added.
     add(&mut world, 100..10_100, Stamp(0));
     world.now += 10 * MINUTE;
     let started = plan(&world);

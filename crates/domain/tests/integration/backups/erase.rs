@@ -61,7 +61,7 @@ fn only_a_deleted_tenant_that_is_neither_held_nor_in_use_is_erased() {
     assert_refused(start(&mut world, 1), "was undeleted as");
     assert!(world.state.erasures.is_empty());
 
-    // The backups from its first life are stored under the first id.
+    // Backups from before the undelete are stored under the tenant's first id.
     delete(&mut world, 7, false);
     run(&mut world, 7);
     assert!([1, 7].iter().all(|number| erase::is_erased(&world.state, &tenant(*number))));
@@ -110,7 +110,7 @@ fn a_forgotten_tenant_is_erased_from_every_store_by_its_id() {
 }
 
 #[test]
-fn what_reeve_cannot_reach_is_not_called_gone() {
+fn unreachable_copies_are_not_reported_as_erased() {
     let mut world = archiving();
     world.back_up(1);
     let listed = report(&world, "vn-1", &[(world.now, world.now)]);

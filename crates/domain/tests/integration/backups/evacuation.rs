@@ -61,7 +61,7 @@ fn current(world: &TestCluster) -> &Evacuation {
     evacuation::get(&world.state, &name("vn-1")).unwrap()
 }
 
-/// Does what the leader does, and returns the operations that are then running.
+/// Runs the leader's controller, and returns the operations that are then running.
 pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     while let Some(group) = evacuation::due(&world.state).pop() {
         let operation = world.next_operation();
@@ -262,7 +262,7 @@ fn tenants_are_loaded_one_by_one_where_the_server_cannot_be_replaced() {
 }
 
 #[test]
-fn a_time_must_be_in_the_archive_and_after_a_tenant_came() {
+fn a_time_must_be_in_the_archive_and_after_the_tenant_arrived() {
     for method in [Method::Server, Method::Archive] {
         let mut world = archiving();
         let time = world.now + HOUR;
@@ -279,7 +279,7 @@ fn a_time_must_be_in_the_archive_and_after_a_tenant_came() {
         let newest = std::mem::replace(&mut world.state, older);
         let late = recovery(method, Some(end + HOUR));
         assert_refused(start(&mut world, late.clone(), &[]), "not in the WAL archive");
-        // The archive may have grown after its last report.
+        // Since release 0.3 this is accepted, because the archive may have grown after its last report.
         world.state = newest.clone();
         start(&mut world, late, &[]).unwrap();
         world.state = newest;

@@ -1,4 +1,4 @@
-//! A cluster with backup stores, and agents that report every step as it is asked.
+//! A cluster with backup stores, and simulated agents that report the step outcomes that a test chooses.
 
 use reeve_domain::backup::deleted::{Identity, Undelete};
 use reeve_domain::backup::restore::{Loaded, Point, Replace, Undo};
@@ -63,7 +63,7 @@ pub fn add_store(store: &str, region: &str) -> backup::Command {
     backup::Command::AddStore(folder_store(store, region))
 }
 
-/// Of the tenant with this number, whose operation has the same one.
+/// The identity of the tenant with this number. Its operation id uses the same number.
 pub fn identity(number: u64) -> Identity {
     Identity {
         id: tenant(number),
@@ -74,7 +74,7 @@ pub fn identity(number: u64) -> Identity {
     }
 }
 
-/// Asserts that a command was refused with a message that holds `words`.
+/// Asserts that a command was refused with a message that contains `expected`.
 #[track_caller]
 pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, expected: &str) {
     let message = result.unwrap_err().to_string();
@@ -86,7 +86,7 @@ impl TestCluster {
         self.say(Command::Backup(command)).outcome.map(drop)
     }
 
-    /// Sends the command that `command` makes of a new operation id.
+    /// Builds a command from a new operation id, and sends it.
     pub fn start(
         &mut self,
         command: impl FnOnce(OperationId) -> backup::Command,

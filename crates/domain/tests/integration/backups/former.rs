@@ -12,7 +12,7 @@ use super::fixture::*;
 use super::wal_archive::{archiving, at, report, send};
 use crate::fixture::{TestCluster, name};
 
-/// Tenant 1 was deleted a minute after the returned time, which its group's archive holds.
+/// Returns a cluster and a time that the WAL archive covers. Tenant 1 was deleted a minute after that time.
 fn after_a_deletion(cluster_version: u32, skip_backup: bool) -> (TestCluster, u64) {
     let mut world = archiving();
     world.state.cluster.version = cluster_version;
@@ -83,7 +83,7 @@ fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
 #[test]
 fn the_window_outlasts_deletions_and_undeletes() {
     let (mut world, first_life) = after_a_deletion(version::RELEASE_0_2, false);
-    // The undelete overtakes this copy.
+    // The undelete finishes before this copy does.
     let overtaken = copy(&mut world, 1, first_life, 6).unwrap();
     world.run_until(&overtaken, Goal::TakeBackup);
     let undelete = world.start_undelete(1, 7).unwrap();

@@ -288,7 +288,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     commands
 }
 
-/// The same order with `accept_differences`, if it has that field.
+/// The same command with `accept_differences` set, if it has that field.
 fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
     let (file, field) = match &mut order {
         Backup::Restore(order) => ("Backup.Restore.accept_differences", &mut order.accept_differences),

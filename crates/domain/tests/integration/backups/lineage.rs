@@ -17,7 +17,7 @@ use super::mask::{announce_capability, go_live, make_copy};
 use crate::compliance::{assert_line, report};
 use crate::fixture::{TestCluster, name};
 
-/// As the registry reads it from the audit log.
+/// A tenant's family of copies, as the registry reads it from the audit log.
 pub fn family(world: &TestCluster, number: u64) -> Family {
     family_for(world, number, &|_| true)
 }
@@ -40,7 +40,7 @@ fn family_for(world: &TestCluster, number: u64, sees: &dyn Fn(&TenantId) -> bool
     family
 }
 
-/// Makes tenant `number` from `original`, and backs it up. `rule` is for every column of a masked copy.
+/// Copies `original` to tenant `number`, and backs the copy up. With a `rule`, every column is masked by it.
 fn copy(world: &mut TestCluster, original: u64, number: u64, slug: &str, rule: Option<Rule>) {
     let clone = CloneTenant {
         original: tenant(original),

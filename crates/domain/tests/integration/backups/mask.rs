@@ -25,7 +25,7 @@ pub fn announce_capability(world: &mut TestCluster, agent: &str) {
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
-/// With every kind of rule that release 0.2 has.
+/// A masking request with every kind of rule that release 0.2 has.
 fn request() -> mask::Request {
     let shift = Rule::Shift { days: 30, by: Some("id".to_owned()), bounded: false };
     let rules = [Rule::Keep, Rule::Null, Rule::Constant("x".to_owned()), Rule::Hash, shift];
@@ -100,7 +100,7 @@ fn able_to_mask() -> TestCluster {
 }
 
 #[test]
-fn new_rules_need_release_0_3_and_count_as_plain_if_they_may_hide_nothing() {
+fn new_rules_need_release_0_3_and_count_as_unmasked_if_they_may_hide_nothing() {
     for (word, value, days, is_new, is_plain) in [
         ("keep", "", 0, false, true),
         ("shift", "", 9, false, false),
@@ -183,7 +183,7 @@ fn a_key_is_rotated_while_it_is_needed_and_then_forgotten() {
 }
 
 #[test]
-fn rules_leave_the_state_when_their_operation_ends_once_every_node_knows_that() {
+fn rules_leave_the_state_when_their_operation_ends_once_every_node_supports_that() {
     for (version, is_kept) in [(version::RELEASE_0_2, true), (version::RELEASE_0_3, false)] {
         let mut world = able_to_mask();
         world.state.cluster.version = version;

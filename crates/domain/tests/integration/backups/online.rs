@@ -405,7 +405,7 @@ fn only_the_open_attempt_can_hold() {
 }
 
 #[test]
-fn every_way_out_of_the_pause_ends_the_hold() {
+fn the_hold_ends_however_the_pause_ends() {
     type Exit = fn(&mut TestCluster, &OperationId) -> Applied;
     let exits: [(Exit, Status, &str); 8] = [
         (|world, id| step(world, id, Outcome::Retry), Status::Running, ""),
@@ -544,7 +544,7 @@ fn a_following_move_leaves_its_server_to_other_operations() {
 }
 
 #[test]
-fn the_last_backup_serves_a_move_back_and_does_not_pass_for_one_of_the_target() {
+fn the_sources_last_backup_allows_a_move_back_and_the_target_still_needs_its_own() {
     let (mut world, id) = following(AUTOMATIC);
     world.now += HOUR;
     let closed = Stamp(world.now);

@@ -61,7 +61,7 @@ fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
     assert!(is_orphan(&world, "vn-2", &kept));
     assert!(is_orphan(&world, "vn-1", tenant(1).as_str()));
 
-    // Once it has been dropped, a database of that name is one.
+    // Once the kept copy has been dropped, a database with its name is an orphan.
     world.now += 100 * 24 * HOUR;
     world.run_schedule();
     assert!(is_orphan(&world, "vn-1", &kept));

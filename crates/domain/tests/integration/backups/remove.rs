@@ -31,7 +31,7 @@ fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
     assert_refused(world.start_remove(1, &old, true), "is using backup");
     world.finish(&restore);
 
-    // While one is being removed, the other is the only one.
+    // While one backup is being removed, the other counts as the only one.
     let failed = world.start_remove(1, &new, false).unwrap();
     assert_refused(world.start_remove(1, &old, false), "only usable backup");
     assert_refused(world.start_restore(1, Point::Backup(new.clone())), "has no backup");
@@ -61,7 +61,7 @@ fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() 
     assert_eq!(world.finish(&removal), Status::Done);
     assert!(world.state.backups.is_empty());
 
-    // The tenant's key is still there, so an empty folder is not the store.
+    // The store still holds the tenant's key, so it counts as in use and an empty folder cannot pass for it.
     let store = world.state.backup_stores.keys().next().unwrap().clone();
     assert!(reeve_domain::tenant::erasure::erase::has_backups(&world.state, &store));
 }

@@ -47,7 +47,7 @@ fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
         let reviewed = retention::review(&world.state, &tenant(number), Stamp(world.now));
         reviewed.iter().filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label).count()
     };
-    // The current month and 12 before it; of the last 7 days, the first of this week is a weekly one.
+    // Monthly: this month and the 12 before it. Daily: the last 7 days, except this week's first, which is weekly.
     assert_eq!(["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)), [0, 13, 5, 6, 0]);
     assert_eq!(["yearly", "monthly"].map(|label| count(1, label)), [2, 12]);
     let drill = world.catalog(1).drill.as_ref().unwrap();

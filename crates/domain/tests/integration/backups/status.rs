@@ -1,4 +1,4 @@
-//! What is recorded of drills, restores and the load before a deletion.
+//! Tests what State records about drills, restores and the test restore before a deletion.
 
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::verify::Load;
@@ -10,7 +10,7 @@ use reeve_domain::tenant::Status::Active;
 use super::fixture::*;
 use crate::fixture::TestCluster;
 
-/// Of each backup of a tenant, oldest first.
+/// The restore status of each of a tenant's backups, oldest first.
 fn loads(world: &TestCluster, number: u64) -> Vec<&'static str> {
     let catalog = world.catalog(number);
     let word = |backup| match catalog.last_load(backup) {
@@ -100,7 +100,7 @@ fn a_database_is_dropped_only_after_its_final_backup_has_loaded() {
 }
 
 #[test]
-fn the_final_backup_is_not_loaded_if_so_told_or_at_an_earlier_cluster_version() {
+fn the_final_backup_is_not_loaded_if_the_drill_is_skipped_or_at_an_earlier_cluster_version() {
     for (skip_drill, version) in [(true, version::RELEASE_0_2), (false, version::RELEASE_0_1)] {
         let mut world = cluster();
         world.state.cluster.version = version;

@@ -1,4 +1,4 @@
-//! The test of a store by its members, and a second store that gets a copy.
+//! Members check a store before it is added, and a second store receives a copy of the first.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ fn remove(store: &str, force: bool) -> Command {
 }
 
 #[test]
-fn a_check_changes_no_store_and_passes_if_members_share_the_place() {
+fn a_check_changes_no_store_and_passes_if_members_see_each_others_markers() {
     for (seen, passes) in [(&["vn-1"][..], true), (&[], false)] {
         let mut world = archiving();
         let stores = world.state.backup_stores.clone();
@@ -134,7 +134,7 @@ fn a_members_first_answer_counts() {
 }
 
 #[test]
-fn a_copy_has_one_original_in_its_region_and_a_place_of_its_own() {
+fn a_copy_has_one_original_in_its_region_and_its_own_location() {
     let mut world = with_copy();
     let (url, pitr_days) = ("file:///mnt/vn".to_owned(), Some(3));
     for (order, why) in [
@@ -149,7 +149,7 @@ fn a_copy_has_one_original_in_its_region_and_a_place_of_its_own() {
     ] {
         assert_refused(world.backup(Command::AddStore(order)), why);
     }
-    // New settings leave it a copy, with the window of its original.
+    // After a change of settings the store is still a copy, and has its original's restore window.
     for (store, pitr_days) in [("far", None), ("wal", pitr_days)] {
         let order = store::Add { pitr_days, ..folder_store(store, "vn") };
         world.backup(Command::AddStore(order)).unwrap();
@@ -161,7 +161,7 @@ fn a_copy_has_one_original_in_its_region_and_a_place_of_its_own() {
 }
 
 #[test]
-fn each_group_copies_its_own_and_the_first_also_those_of_a_fenced_one() {
+fn each_group_copies_its_own_backups_and_the_first_also_those_of_a_fenced_group() {
     let mut world = with_copy();
     let older = world.back_up(1);
     world.now += HOUR;
@@ -175,7 +175,7 @@ fn each_group_copies_its_own_and_the_first_also_those_of_a_fenced_one() {
         |world: &TestCluster, agent| store::copy::needs_key(&world.state, &name(agent), &tenant(1));
     assert!(needs_key(&world, "vn-1") && !needs_key(&world, "vn-2"));
     say(&mut world, copied("vn-2", "far", &[&older], &[]));
-    assert_eq!(lag(&world).pending_backups, 2, "it is not that agent's");
+    assert_eq!(lag(&world).pending_backups, 2, "another agent copies that backup");
 
     let delete = world.start_delete(2, true).unwrap();
     world.finish(&delete);

@@ -26,7 +26,7 @@ fn new_backups_go_to_the_store_that_was_added_last() {
     let mut world = cluster();
     world.back_up(1);
     world.backup(add_store("second", "vn")).unwrap();
-    // Changing the settings of the first does not make it current again.
+    // Changing the first store's settings does not make it current again.
     world.backup(add_store("vn", "vn")).unwrap();
     world.back_up(1);
     let stores: Vec<&str> = world.catalog(1).backups.iter().map(|b| b.at.store.as_str()).collect();
@@ -34,7 +34,7 @@ fn new_backups_go_to_the_store_that_was_added_last() {
 }
 
 #[test]
-fn a_store_cannot_change_its_place() {
+fn a_store_cannot_change_its_location() {
     let mut world = cluster();
     let elsewhere = store::Add { url: "file:///elsewhere".into(), ..folder_store("vn", "vn") };
     let too_long = store::Add { pitr_days: Some(367), ..folder_store("eu", "eu") };

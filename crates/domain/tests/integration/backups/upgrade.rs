@@ -125,7 +125,7 @@ fn a_cordoned_group_gets_no_new_or_moved_tenant() {
 }
 
 #[test]
-fn an_upgrade_refuses_a_target_that_no_tenant_could_use_and_warns_of_the_rest() {
+fn an_upgrade_refuses_a_target_that_no_tenant_could_use_and_warns_of_other_problems() {
     let mut world = two_versions();
     assert_refused(world.backup(upgrade("vn-1", 4, false)), "the group itself");
     assert_refused(world.backup(upgrade("vn-2", 65, false)), "1 to 64");

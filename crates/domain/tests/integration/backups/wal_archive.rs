@@ -1,4 +1,4 @@
-//! WAL archives: what primaries report, the window that follows, and its alerts.
+//! Tests primaries' reports on their WAL archives, the resulting restore window, and the alerts.
 
 use reeve_domain::backup::restore::{Point, Recover, Source, window};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, REFRESH_MS, Range, Report};
@@ -25,7 +25,7 @@ fn add_store(world: &mut TestCluster, store: &str) {
     world.backup(backup::Command::AddStore(add)).unwrap();
 }
 
-/// Of a group's primary, whose archive grows. The ranges are in milliseconds.
+/// A primary's report on its group's growing archive. The ranges are in milliseconds.
 pub fn report(world: &TestCluster, group: &str, ranges: &[(u64, u64)]) -> Report {
     let ranges = ranges.iter().map(|(from, until)| Range { from: Stamp(*from), until: Stamp(*until) });
     let contents = Contents { ranges: ranges.collect(), is_growing: true, missing: None };
@@ -85,14 +85,14 @@ fn only_times_in_the_window_are_accepted() {
     world.say(crate::tenants::silence::command(&[], &["vn-1"]));
     assert!(is_open(&world));
 
-    // Without news, the window ends where it was last reported to.
+    // Without a newer report, the window ends at the last reported time.
     world.now += HOUR;
     assert_refused(world.start_restore(1, at(world.now)), "has not reported lately");
     assert_eq!(world.alerting(Kind::WalArchiveStalled), ["vn-1"]);
 }
 
 #[test]
-fn growth_is_logged_seldom_and_trouble_at_once() {
+fn growth_is_committed_rarely_and_errors_at_once() {
     let mut world = archiving();
     let start = world.now;
     let first = report(&world, "vn-1", &[(start, start)]);
@@ -155,7 +155,7 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
     assert_refused(world.start_restore(1, at(start + 5)), "cannot be restored to any time");
 }
 
-/// The time that a restore of tenant 1 replays to, and whether the end of the archive will do.
+/// The time that a restore of tenant 1 replays to, and whether it may stop earlier at the end of the archive.
 fn target_of(world: &mut TestCluster, point: Point) -> (Option<i64>, bool) {
     let operation = world.start_restore(1, point).unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref().cloned() else {

@@ -17,7 +17,7 @@ fn known(of: &[(u64, u32, u32)]) -> BTreeMap<NodeId, Versions> {
     of.iter().map(|(id, min, max)| (NodeId(*id), Versions { min: *min, max: *max })).collect()
 }
 
-/// Three nodes on the roll.
+/// A cluster of three nodes at the oldest cluster version.
 fn three() -> TestCluster {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::OLDEST;
@@ -48,7 +48,7 @@ fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
     world.say_as(Actor::Pilot, Command::RaiseVersion(order))
 }
 
-/// A node remembers hashes of tenants that one which has just started lacks.
+/// A running node caches tenants' hashes, and a restarted one does not. Their audit records must still be equal.
 #[test]
 fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() {
     let mut world = TestCluster::with_regions(&["vn"]);
@@ -77,11 +77,11 @@ fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() 
 }
 
 #[test]
-fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
+fn the_version_waits_for_every_node_and_rises_to_the_highest_that_all_support() {
     let state = three().state;
     let wait = |reason| VersionDecision::Wait(reason);
     assert_eq!(plan(&state, &known(&[(1, 8, 8), (2, 8, 8), (3, 8, 8)])), VersionDecision::Current);
-    assert_eq!(plan(&state, &known(&[])), VersionDecision::Current, "nobody knows more");
+    assert_eq!(plan(&state, &known(&[])), VersionDecision::Current, "no node reports a newer version");
     assert_eq!(plan(&state, &known(&[(1, 8, 9), (2, 8, 9)])), wait(Reason::Silent(vec![NodeId(3)])));
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 8, 8), (3, 8, 9)])),
@@ -90,7 +90,7 @@ fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 0, 0), (3, 8, 9)])),
         wait(Reason::Behind(vec![NodeId(2)])),
-        "one that says nothing knows nothing"
+        "a node that reports no versions counts as behind"
     );
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 10, 11), (3, 8, 9)])),
@@ -108,7 +108,7 @@ fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
 }
 
 #[test]
-fn a_raise_is_written_down_once_and_never_taken_back() {
+fn a_raise_is_recorded_once_and_never_reverted() {
     let mut world = three();
     let done = raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
     assert_eq!((done.outcome.is_ok(), world.state.cluster.version), (true, 9));
@@ -125,7 +125,7 @@ fn a_raise_is_written_down_once_and_never_taken_back() {
 }
 
 #[test]
-fn a_node_that_came_in_meanwhile_ends_the_raise() {
+fn a_raise_is_refused_if_a_node_has_joined_since_it_was_planned() {
     let mut world = three();
     join(&mut world, "00000000000d", 4, Versions::KNOWN);
     let refused = raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
@@ -135,7 +135,7 @@ fn a_node_that_came_in_meanwhile_ends_the_raise() {
 }
 
 #[test]
-fn a_node_comes_in_only_with_a_program_that_can_read_the_log() {
+fn a_node_joins_only_with_a_program_that_can_read_the_log() {
     let mut world = three();
     raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
     let versions = [(0, 0), (1, 8), (10, 11)];
@@ -165,7 +165,7 @@ fn a_command_of_a_later_version_changes_nothing() {
 }
 
 #[test]
-fn this_program_knows_every_command_and_layout_that_it_has() {
+fn the_supported_versions_match_the_entry_format() {
     let known = Versions::KNOWN;
     assert!(known.holds(8) && !known.holds(7));
     assert!(version::reads_entry(known, version::entry_format(known.max)));

@@ -314,7 +314,7 @@ fn replication() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// What came to commands that were there before.
+/// Samples of the fields that were added to existing commands.
 fn grown() -> Vec<(&'static str, Command)> {
     let found = commands().into_iter().find_map(|command| match command {
         Command::Found(found) => Some(Command::Found(Founding { version: 2, ..found })),
@@ -478,7 +478,7 @@ fn entry(command: Command) -> Entry {
     }
 }
 
-/// A new command has its file, and one that went away is still read.
+/// Every command must have a golden file, and every golden file must still be readable.
 #[test]
 fn every_released_command_is_read_as_it_was_written() {
     let mut names = BTreeSet::new();
@@ -497,10 +497,10 @@ fn every_released_command_is_read_as_it_was_written() {
     }
 }
 
-/// Everything that may stand in an entry, with the cluster version since which it may: a new field or variant gets a
-/// line of its own, and whoever writes that line thinks about the version.
+/// `since.txt` lists every field and variant of a log entry, with the first cluster version that may write it.
+/// A new one fails this test until it has a line there, which makes its author consider the version.
 #[test]
-fn every_field_and_variant_says_since_which_version_it_may_be_written() {
+fn every_field_and_variant_has_a_first_cluster_version() {
     let path = gold::folder().join("since.txt");
     let mut known: BTreeMap<String, u32> = BTreeMap::new();
     for line in std::fs::read_to_string(&path).unwrap_or_default().lines() {
@@ -530,7 +530,7 @@ fn every_field_and_variant_says_since_which_version_it_may_be_written() {
         let since = known.get(what).unwrap_or_else(|| panic!("{what} has no line in since.txt"));
         assert!(
             since <= proposed,
-            "{what} is of version {since}, and version::since lets its command in at {proposed}"
+            "{what} is of version {since}, and version::since allows its command at {proposed}"
         );
     }
     let gone: Vec<&String> = known.keys().filter(|what| !written.contains_key(*what)).collect();
@@ -553,7 +553,7 @@ fn variants() -> Vec<String> {
         of::<Setting>("Setting"),
         of::<SettingState>("SettingState"),
         of::<reeve_domain::tenant::Class>("Class"),
-        // What applying leaves in State and in the archive.
+        // The types that applying an entry stores in State and in the archive.
         of::<reeve_domain::Answer>("Answer"),
         of::<reeve_domain::Event>("Event"),
         of::<reeve_domain::Refusal>("Refusal"),
@@ -585,7 +585,7 @@ fn variants() -> Vec<String> {
 }
 
 #[test]
-fn an_update_and_a_revocation_do_what_they_say() {
+fn updates_are_validated_and_a_revocation_takes_effect() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let tenant = TenantId::from_random(1);
@@ -612,7 +612,7 @@ fn an_update_and_a_revocation_do_what_they_say() {
     assert!(world.say(Command::RemoveNode { node: NodeId(9) }).outcome.is_err());
     assert!(world.say(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(), "the only node");
 
-    // A revocation between asking and deciding holds.
+    // A command is refused if its principal is revoked after it was proposed and before it is applied.
     world.mint("00000000000a", Role::Admin, "bo", None);
     world.redeem("00000000000a", 9, 1, JoinKind::ServiceOrPerson);
     let bo = "spiffe://hospital/person/bo";
@@ -626,5 +626,5 @@ fn an_update_and_a_revocation_do_what_they_say() {
     let stranger = Actor::Principal("spiffe://hospital/person/eve".into());
     assert!(world.say_as(stranger, Command::FenceGroup { group: name("vn-1") }).outcome.is_err());
     let second = world.found(&["us"]);
-    assert!(second.outcome.is_err(), "a cluster is founded once");
+    assert!(second.outcome.is_err(), "a cluster is bootstrapped only once");
 }

@@ -23,10 +23,10 @@ use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{self, TestCluster, name, sealed};
 use crate::gold;
 
-/// A cluster in the middle of everything.
+/// A cluster with tenants and operations in many different states.
 fn busy() -> State {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
-    // One tenant is served, one is coming, one is gone, one turned back and is stuck.
+    // One tenant is active, one is being onboarded, one is deleted, and one is stuck in a rollback.
     for (serial, slug, region) in
         [(1, "cho-ray", "vn"), (2, "bach-mai", "eu"), (3, "hue", "vn"), (4, "da-nang", "eu")]
     {
@@ -163,15 +163,15 @@ fn busy() -> State {
     world.state
 }
 
-/// A new noun of State is written down here, too.
+/// A new field of State must be added here too.
 #[test]
-fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
+fn a_state_with_every_field_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
     let (now, state) = (busy(), gold::kept("state.v4/busy", &busy()));
     let new: Vec<String> = gold::paths(&now).difference(&gold::paths(&state)).cloned().collect();
     assert!(
         new.is_empty(),
-        "no golden State holds {new:?}; add one beside `busy`, and think of the cluster version"
+        "no golden State holds {new:?}; add one next to `busy`, and consider the cluster version"
     );
     let State {
         revision,

@@ -11,7 +11,7 @@ fn cut(state: &State) -> Vec<Vec<u8>> {
     written.collect()
 }
 
-/// None: the last piece was not among them.
+/// Reassembles a State. Returns `None` if the last piece is missing.
 fn gather<'a>(pieces: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<Option<State>, String> {
     let (mut gathering, mut state) = (StateAssembler::default(), None);
     for bytes in pieces {
@@ -21,7 +21,7 @@ fn gather<'a>(pieces: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<Option<St
     Ok(state)
 }
 
-/// By its hash, too: that is what nodes compare, and it has the order in which answers are forgotten.
+/// Checks the round trip. It compares hashes too, as nodes do, because they cover the order in which requests expire.
 fn check(state: &State) {
     let gathered = gather(&cut(state)).unwrap().unwrap();
     assert!(gathered == *state, "at revision {}", state.revision);
@@ -29,7 +29,7 @@ fn check(state: &State) {
 }
 
 #[test]
-fn every_state_of_a_whole_life_is_gathered_as_it_was() {
+fn every_state_of_the_full_log_is_reassembled_exactly() {
     let mut state = State::default();
     check(&state);
     for entry in full_log::entries() {
@@ -38,8 +38,8 @@ fn every_state_of_a_whole_life_is_gathered_as_it_was() {
     }
 }
 
-/// More of everything than a piece holds. Requests of three principals, one's name the beginning of another's, come in
-/// no order of their ids, and several at one stamp.
+/// A State with more rows than fit in one piece. It remembers requests of three principals, one of whose names is a
+/// prefix of another. The requests are not in id order, and several share a timestamp.
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=150 {
@@ -60,14 +60,14 @@ fn many() -> State {
 }
 
 #[test]
-fn many_rows_are_many_pieces_and_the_same_state() {
+fn a_state_of_many_pieces_is_reassembled_exactly() {
     let state = many();
     assert!(cut(&state).len() > 15);
     check(&state);
 }
 
 #[test]
-fn pieces_that_come_twice_or_lack_an_end_make_no_state() {
+fn duplicate_or_missing_pieces_yield_no_state() {
     let pieces = cut(&many());
     let (end, others) = pieces.split_last().unwrap();
     assert_eq!(gather(others), Ok(None));

@@ -1,9 +1,9 @@
-//! Two releases must derive the same State from the same log. During an upgrade nodes of both take part; if they
-//! differ, the minority is stopped for good and the audit chains diverge.
+//! Two releases must derive the same State from the same log. During an upgrade, nodes of both releases run together.
+//! If they differ, the minority is stopped permanently and the audit chains diverge.
 //!
-//! `golden_commands.rs` fixes the bytes; this fixes what `apply` makes of them. For each cluster version a log is kept,
-//! with every command and every refusal that State stores, and the hash of State after each entry. Many messages are
-//! part of State: why a request was refused, what an operation waits for, what an audit record says.
+//! `golden_commands.rs` pins the bytes of commands, and this module pins the result of applying them. Each cluster
+//! version has a recorded log with every command and every refusal that State stores, and the hash of State after each
+//! entry. Many messages are part of State: refusal reasons, what an operation waits for, and audit records' text.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use reeve_domain::{Command, Entry, Refusal, State, Versions, apply, digest};
 use crate::full_log;
 use crate::gold;
 
-/// Refusals that are answered and not written down, or come from elsewhere.
+/// Refusals that State does not store, or that do not come from `apply`.
 const UNKEPT: [&str; 7] = [
     "ClusterVersionTooLow",
     "DiskFull",
@@ -25,7 +25,7 @@ const UNKEPT: [&str; 7] = [
 ];
 
 #[test]
-fn a_kept_log_makes_the_state_that_it_has_always_made() {
+fn each_recorded_log_replays_to_its_recorded_hashes() {
     let newest = Versions::KNOWN.max;
     let folder = gold::folder().join("replay");
     let path = |version: u32| folder.join(format!("v{version}.txt"));
@@ -44,10 +44,10 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
             assert_eq!(
                 then,
                 now,
-                "\nline {} of replay/v{version}.txt: this program makes another State of {:?} than the releases of cluster \
-                 version {version}. In a rolling upgrade the nodes would part. Leave the old way for clusters at their \
-                 version, and let the new one in with a new version (`Versions::KNOWN`, and `state.cluster.version` where \
-                 it is done); `UPDATE=1` then keeps a log of that version beside this one",
+                "\nline {} of replay/v{version}.txt: this program derives a different State from {:?} than the releases of cluster \
+                 version {version}. In a rolling upgrade the nodes would diverge. Keep the old behaviour for clusters at their \
+                 version, and enable the new behaviour with a new version (`Versions::KNOWN`, and `state.cluster.version` where \
+                 it applies); `UPDATE=1` then records a log for that version",
                 number + 1,
                 log[number].command,
             );
@@ -55,7 +55,7 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
     }
 }
 
-/// What is new gets its line in the next log: a version's own is kept as it is.
+/// A new command or refusal goes into the next version's log, because a recorded log never changes.
 #[test]
 fn the_newest_log_has_every_command_and_every_refusal_that_is_remembered() {
     let log = match gold::updates() {

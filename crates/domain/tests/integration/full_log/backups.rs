@@ -1,4 +1,4 @@
-//! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
+//! The part of the full log in which a tenant is backed up, restored, deleted and undeleted.
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
@@ -13,14 +13,14 @@ use crate::fixture::{TestCluster, name};
 pub fn life_cycle(world: &mut TestCluster) {
     world.create(90, "lyon", "eu", None);
     super::done(world, 90);
-    // Refused: there is no store, no backup, and the agent is too old.
+    // Three refusals follow: there is no store, there is no backup, and the agent is too old.
     let _ = world.start_backup(90);
     world.backup(add_store("eu", "eu")).unwrap();
     let _ = world.start_restore(90, Point::Latest);
     let _ = world.start_backup(90);
     announce(world, "eu-1");
     let removed = world.back_up(90);
-    // Refused: it is the only one.
+    // Refused, because this is the only backup.
     let _ = world.start_remove(90, &removed, false);
     let backup = world.back_up(90);
     let removal = world.start_remove(90, &removed, false).unwrap();
@@ -65,7 +65,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&delete);
     let undelete = world.start_undelete(90, 91).unwrap();
     world.finish(&undelete);
-    // Its tenants are refused: the region has no other group.
+    // The tenants' moves are refused, because the region has no other group.
     let drain = evacuation::Start {
         options: None,
         measured_bytes: Default::default(),

@@ -1,4 +1,4 @@
-//! The part of that log which bootstraps the cluster and joins its members.
+//! The part of the full log that bootstraps the cluster and joins its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,13 @@ use reeve_domain::{Actor, Command, NodeId, Versions};
 use super::tenant;
 use crate::fixture::{ADMIN, TestCluster, name};
 
-/// It begins a version lower, and rises.
+/// Bootstraps a cluster one version below the newest, and then raises its version.
 pub fn founded() -> TestCluster {
     let mut other = TestCluster::default();
     other.found(&["vn", "eu"]);
-    let Command::Found(found) = other.log.remove(0).command else { panic!("it was not founded") };
+    let Command::Found(found) = other.log.remove(0).command else {
+        panic!("the first entry is not the bootstrap")
+    };
     let (newest, mut world) = (Versions::KNOWN.max, TestCluster { now: 1_000, ..TestCluster::default() });
     let found = BootstrapCluster { version: newest - 1, ..found };
     world.say_as(Actor::Founder, Command::Found(found));
@@ -28,7 +30,7 @@ pub fn founded() -> TestCluster {
     world
 }
 
-/// Who comes in, and who does not.
+/// Adds accepted and refused joins.
 pub fn joins(world: &mut TestCluster) {
     for region in ["vn", "eu"] {
         let agent = format!("{region}-1");
@@ -38,7 +40,7 @@ pub fn joins(world: &mut TestCluster) {
     for region in ["eu", "us"] {
         world.say(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
     }
-    // The only node stays.
+    // The only node cannot be removed.
     for node in [1, 9] {
         world.say(Command::RemoveNode { node: NodeId(node) });
     }
@@ -61,7 +63,7 @@ pub fn joins(world: &mut TestCluster) {
     node(world, "0000000000b3", at(Versions::KNOWN));
     world.say(Command::RemoveNode { node: NodeId(2) });
 
-    // A token: once, by one, in time.
+    // A token works only once, for one client, and until it expires.
     let mint = |change: &dyn Fn(&mut MintToken)| {
         let mut order = MintToken {
             id: TokenId::parse("0000000000c1").unwrap(),

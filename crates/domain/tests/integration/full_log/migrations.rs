@@ -1,4 +1,4 @@
-//! The part of that log in which a rollout is started and aborted.
+//! The part of the full log in which a rollout is started and aborted.
 
 use reeve_domain::Command;
 use reeve_domain::machine::operation::Outcome;
@@ -23,7 +23,7 @@ pub fn rollout(world: &mut TestCluster) {
     }
 }
 
-/// A channel whose migrations are code gets a version, and the template of its next one.
+/// Gives a channel whose migrations are code one version, and a template for the next.
 pub fn code(world: &mut TestCluster) {
     world.say(upload("r1"));
     let mut first = exec::order(2, "r1");

@@ -26,7 +26,7 @@ use crate::fixture::{TestCluster, name, sealed};
 
 const QUEUED: SchedulingOptions = SchedulingOptions { queue: true, priority: Priority::Normal };
 
-/// The log. Everything is asked under an id, so that State remembers how it was answered.
+/// Builds the log. Every command has a request id, so that State stores its outcome.
 pub fn entries() -> Vec<Entry> {
     let mut world = joins::founded();
     joins::joins(&mut world);
@@ -102,7 +102,7 @@ fn tenants(world: &mut TestCluster) {
         change(&mut order);
         world.say(Command::CreateTenant(order));
     }
-    // One is served, one fails and is taken back, one waits for a person.
+    // One onboarding succeeds, one fails and is rolled back, and one gets stuck.
     let first = world.report_of(&operation(1), Outcome::Done).unwrap();
     let odd: [&dyn Fn(&mut Report); 5] = [
         &|report| report.agent = name("eu-1"),
@@ -123,7 +123,7 @@ fn tenants(world: &mut TestCluster) {
     world.report(&operation(1), Outcome::Retry);
     world.now += 10_000;
     while let Some(report) = world.report_of(&operation(1), Outcome::Done) {
-        // Only one of its steps has a schema to tell of.
+        // Only the step that reports a schema refuses the overlong checksum.
         let odd = Report { schema_checksum: "x".repeat(129), ..report.clone() };
         if world.say_report(odd).outcome.is_err() {
             world.say_report(report);
@@ -179,7 +179,7 @@ fn tenants(world: &mut TestCluster) {
     }
 }
 
-/// Who has to wait, for whom, and who may not.
+/// Adds operations that are queued, and others that the queue refuses.
 fn queued_operations(world: &mut TestCluster) {
     let limits = |world: &mut TestCluster, per_server, per_region, instead_of| {
         let limits = Limits { per_server, per_region };
@@ -204,7 +204,7 @@ fn queued_operations(world: &mut TestCluster) {
         world.say(scan(serial, QUEUED));
     }
     done(world, 11);
-    // Nobody is left to be scanned.
+    // Cancelling the onboarding leaves the queued scans without a tenant.
     world.cancel(&operation(10));
     done(world, 10);
 
@@ -266,14 +266,14 @@ fn credentials(world: &mut TestCluster) {
     world.say(rotate(40, 2, 60_000, false));
     world.say(rotate(41, 2, 60_000, false));
     done(world, 40);
-    // It is published, and waits for who was given the former one.
+    // The new password is published, and the rotation waits for the holders of the old one.
     world.cancel(&operation(40));
     for version in [9, 2] {
         world.say_as(lab(), acknowledge(version));
     }
     world.timeout(&operation(40));
     done(world, 40);
-    // The next one waits for somebody who never says a word, and the one after that for nobody.
+    // The next rotation waits for a holder that never acknowledges. The one after it is for a leak, and does not wait.
     world.say_as(lab(), read(2, "lab-2"));
     world.say(rotate(42, 3, 60_000, false));
     done(world, 42);
@@ -282,7 +282,7 @@ fn credentials(world: &mut TestCluster) {
     done(world, 42);
     world.say(rotate(43, 4, 60_000, true));
     done(world, 43);
-    // What has leaked waits for nobody, also when it is known only while somebody is waited for.
+    // A leak that is reported while a rotation is waiting for holders ends that wait.
     world.say_as(lab(), read(4, "lab-2"));
     world.say(rotate(44, 5, 60_000, false));
     done(world, 44);

@@ -1,4 +1,4 @@
-//! The part of that log in which a group gets standbys and a new primary.
+//! The part of the full log in which a group gets standbys and a new primary.
 
 use reeve_domain::cluster::version;
 use reeve_domain::group::replication::commands::Action;

@@ -1,4 +1,4 @@
-//! Helpers for golden files: bytes once written must stay readable, and be written the same while in use.
+//! Helpers for golden files: stored bytes must stay readable, and must serialize identically while they are in use.
 //!
 //! `UPDATE=1` writes missing files and changes none.
 #![allow(dead_code, reason = "each test uses its own part of it")]
@@ -21,13 +21,13 @@ pub fn updates() -> bool {
     std::env::var_os("UPDATE").is_some()
 }
 
-/// Reads the golden bytes as what they were, and writes it to the same bytes.
+/// Checks that the golden file deserializes to `value`, and serializes back to the same bytes.
 pub fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) {
     let read = kept(name, value);
     assert_eq!(&read, value, "{name} is read as something else");
 }
 
-/// Reads the golden bytes and writes them alike; the value is only what a missing file is made of.
+/// Checks that the golden file round-trips, and returns its value. `value` is used only to create a missing file.
 pub fn kept<T: Serialize + DeserializeOwned>(name: &str, value: &T) -> T {
     let path = folder().join(format!("{name}.hex"));
     if updates() && !path.exists() {
@@ -37,19 +37,19 @@ pub fn kept<T: Serialize + DeserializeOwned>(name: &str, value: &T) -> T {
         std::fs::write(&path, lines.join("\n") + "\n").unwrap();
     }
     let golden = bytes(name);
-    let read: T = rmp_serde::from_slice(&golden).unwrap_or_else(|why| panic!("{name} is not read: {why}"));
+    let read: T = rmp_serde::from_slice(&golden).unwrap_or_else(|why| panic!("{name} cannot be read: {why}"));
     let again = rmp_serde::to_vec_named(&read).unwrap();
-    assert_eq!(golden, again, "{name} is written in another way now");
+    assert_eq!(golden, again, "{name} now serializes differently");
     read
 }
 
-/// What a golden file holds.
+/// The bytes of a golden file.
 pub fn bytes(name: &str) -> Vec<u8> {
     let text = std::fs::read_to_string(folder().join(format!("{name}.hex")));
     unhex(&text.unwrap_or_else(|_| panic!("{name} has no golden file")))
 }
 
-/// The same for one value of each variant, and none is without.
+/// Runs [`check`] on one value per variant, and checks that the variants and the golden files match one to one.
 pub fn check_all<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, values: &[T]) {
     for value in values {
         check(&format!("{name}/{}", variant_name(value)), value);
@@ -71,7 +71,7 @@ fn unhex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|d| u8::from_str_radix(std::str::from_utf8(d).unwrap(), 16).unwrap()).collect()
 }
 
-/// The names of all variants, as bytes have them. What only rehearsals know was never written.
+/// The serialized names of an enum's variants, except `Rehearse`, which only dry runs use and which is never stored.
 pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
     let mut found = Vec::new();
     let result = T::deserialize(VariantCollector(&mut found));
@@ -80,7 +80,7 @@ pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
     found
 }
 
-/// Listens to which variants somebody knows, and gives nothing.
+/// A deserializer that records the variant names of an enum, and then fails.
 struct VariantCollector<'a>(&'a mut Vec<&'static str>);
 
 impl<'de> Deserializer<'de> for VariantCollector<'_> {
@@ -106,7 +106,7 @@ impl<'de> Deserializer<'de> for VariantCollector<'_> {
     }
 }
 
-/// The paths of all fields that are written of a value; keys that are numbers are `*`.
+/// The paths of all serialized fields of a value. Numeric keys appear as `*`.
 pub fn paths<T: Serialize>(value: &T) -> BTreeSet<String> {
     let bytes = rmp_serde::to_vec_named(value).unwrap();
     let tree: Tree = rmp_serde::from_slice(&bytes).unwrap();
@@ -115,7 +115,7 @@ pub fn paths<T: Serialize>(value: &T) -> BTreeSet<String> {
     paths
 }
 
-/// A value without its content.
+/// The structure of a serialized value, without its data.
 enum Tree {
     Leaf(Option<String>),
     List(Vec<Tree>),

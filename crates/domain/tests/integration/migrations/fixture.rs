@@ -1,4 +1,4 @@
-//! A cluster with a pushed channel, and the moves of its controller and its agents.
+//! A cluster with a pushed channel, and helpers that act as its controller and its agents.
 
 use reeve_domain::group::ReportMember;
 use reeve_domain::ids::RolloutId;

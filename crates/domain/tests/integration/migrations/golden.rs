@@ -13,7 +13,7 @@ use super::fixture::*;
 use crate::fixture::name;
 use crate::gold;
 
-/// One command for each order, by the name of its golden file.
+/// One command of each kind, with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let (tenant, operation) = (tenant(1), OperationId::from_random(2));
     let migrate = migrate::Request {

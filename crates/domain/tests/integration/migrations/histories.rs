@@ -36,7 +36,7 @@ fn squash(baseline: &str, stands_for: &str, versions: &str) -> Push {
     }
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let mut with_down = squash("z", "a", "b");
     let baseline = &mut with_down.baseline.as_mut().unwrap().migration;
@@ -89,7 +89,7 @@ fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
     world.say(Command::Migration(order)).outcome.map(drop)
 }
 
-/// The agent of tenant 1 reports.
+/// Reports that tenant 1 has reached this version.
 fn reach(world: &mut TestCluster, version: u32, is_complete: bool) {
     let operation = world.state.holder(&tenant(1)).unwrap().id.clone();
     let changed =
@@ -114,7 +114,7 @@ fn a_repair_changes_a_text_and_keeps_its_number() {
     assert!(push(&mut world, repair("a b3 c d e f g2", "b g")).unwrap());
     assert_eq!(contents(&world), "a b3 c d e f g2");
 
-    // No tenant has g, so it can be replaced, and then its first text no longer counts.
+    // No tenant has g, so it can be replaced. Its earlier text is then no longer accepted.
     let replace = Push { replace: true, ..push_of("a b3 c d e f g3") };
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
@@ -180,7 +180,7 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     }
     assert_refused(change(&mut world, 1, "none"), "no schema channel none");
 
-    // The advice for a different text works, and the new channel learns every text that the tenant may have run.
+    // The repair that the refusal suggests works, and the new channel accepts every text that the tenant may have run.
     push(&mut world, repair("a b2 c d e f g", "b")).unwrap();
     change(&mut world, 1, "other").unwrap();
     assert!(channel(&world, "other").former_checksums["b"].contains("b"));

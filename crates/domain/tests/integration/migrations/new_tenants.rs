@@ -13,7 +13,7 @@ use super::fixture::*;
 use crate::fixture::name;
 use crate::fixture::schema::{migrations, push_of};
 
-/// One command for each order, by the name of its golden file.
+/// One command of each kind, with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let create = cluster().order(50, "trial-50", "vn", None);
     let mut push: Push = push_of("a");
@@ -36,7 +36,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn a_version_whose_rollout_failed_is_held_back_until_one_for_most_tenants_finishes() {
+fn a_version_whose_rollout_failed_is_held_back_until_a_rollout_to_most_tenants_finishes() {
     let (mut world, ehr) = (cluster(), name("ehr"));
     start(&mut world, one_wave());
     assert_eq!(for_new_tenants(&world.state, &ehr), 7);

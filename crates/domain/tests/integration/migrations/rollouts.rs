@@ -48,7 +48,7 @@ fn the_limit_per_instance_holds_even_against_a_stale_plan() {
     start(&mut world, Start { per_instance: 2, ..one_wave() });
     assert_eq!(round(&mut world), [1, 2, 4, 5].map(tenant));
     assert_eq!(decide(&world, &AGENTS), Decision::Wait(Reason::Migrations));
-    // A deposed leader may still propose a tenant that is running, or one too many.
+    // A deposed leader may still propose a tenant that is already migrating, or one beyond the limit.
     for number in [1, 3] {
         let (tenant, operation) = (tenant(number), OperationId::from_random(99));
         advance(&mut world, Move::Migrate { tenant, operation });

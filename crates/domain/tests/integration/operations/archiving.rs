@@ -16,15 +16,15 @@ fn scan(world: &mut TestCluster, serial: u64) {
     world.say(Command::ScanTenant(order)).outcome.unwrap();
 }
 
-/// The change that has ended it.
+/// Finishes an operation, and returns the change that ended it.
 fn finish(world: &mut TestCluster, serial: u64) -> Applied {
     let id = OperationId::from_random(serial);
     std::iter::from_fn(|| world.report(&id, Outcome::Done)).last().unwrap()
 }
 
-/// Every release has had it so, and nodes of two releases must archive the same events.
+/// Every release has behaved this way, and nodes of two releases must archive the same events.
 #[test]
-fn one_that_leaves_with_the_change_that_ends_it_goes_to_the_archive_without_an_event() {
+fn an_operation_archived_by_the_change_that_ends_it_has_no_event() {
     let mut world = TestCluster::hospital();
     // Log time stands still from here on, so the lowest id is the oldest.
     world.now += 1;
@@ -37,7 +37,7 @@ fn one_that_leaves_with_the_change_that_ends_it_goes_to_the_archive_without_an_e
     scan(&mut world, 4);
     scan(&mut world, 9_001);
 
-    // With their tenant gone, both end in the same change.
+    // Deleting the tenant ends both scans in the same change.
     let last = finish(&mut world, 9_000);
     assert!(last.retired.iter().any(|left| left.id == lowest && left.ended.is_some()));
     assert_eq!(world.state.ended.len(), ENDED_MAX);

@@ -28,7 +28,7 @@ fn ward(serial: u64) -> String {
     format!("ward-{serial}")
 }
 
-/// A tenant that is served.
+/// Creates an active tenant.
 fn served(world: &mut TestCluster, serial: u64, region: &str) {
     world.create(serial, &ward(serial), region, None);
     finish(world, serial);
@@ -61,7 +61,7 @@ fn waits_for(world: &TestCluster, serial: u64) -> String {
 }
 
 #[test]
-fn the_caller_says_whether_it_waits_behind_what_holds_its_tenant() {
+fn an_operation_on_a_busy_tenant_is_refused_unless_the_caller_asks_to_queue() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     scan(&mut world, 2, 1, SchedulingOptions::default());
@@ -75,9 +75,12 @@ fn the_caller_says_whether_it_waits_behind_what_holds_its_tenant() {
     assert_eq!((status(&world, 2), status(&world, 4)), (Status::Running, Status::Queued));
     assert!(waits_for(&world, 4).contains(&world.operation(2).to_string()));
     assert!(orders_for(&world.state, &name("vn-1")).iter().all(|o| o.operation != world.operation(4)));
-    assert!(world.report(&world.operation(4), Outcome::Done).is_none(), "nobody was told of it");
+    assert!(
+        world.report(&world.operation(4), Outcome::Done).is_none(),
+        "a queued operation has no open step"
+    );
 
-    // The last report of the one begins the other, in one change, and whoever watches hears of it.
+    // The first operation's last report starts the second in the same change, and watchers get an event.
     world.report(&world.operation(2), Outcome::Done);
     let last = world.report(&world.operation(2), Outcome::Done).unwrap();
     assert_eq!((status(&world, 2), status(&world, 4)), (Status::Done, Status::Running));
@@ -88,7 +91,7 @@ fn the_caller_says_whether_it_waits_behind_what_holds_its_tenant() {
 }
 
 #[test]
-fn what_makes_no_sense_any_more_when_its_turn_comes_ends_and_says_why() {
+fn a_queued_operation_that_is_no_longer_possible_ends_with_a_reason() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     world.delete(2, "ward-1", "ward-1").outcome.unwrap();
@@ -105,13 +108,13 @@ fn what_makes_no_sense_any_more_when_its_turn_comes_ends_and_says_why() {
 }
 
 #[test]
-fn who_came_later_does_not_overtake_a_queue_that_stands_still() {
+fn a_later_operation_does_not_overtake_one_that_waits_for_its_server() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
     world.limit(1, 64);
     scan(&mut world, 10, 2, SchedulingOptions::default());
-    // It has its tenant and waits for its server.
+    // This scan holds its tenant, and waits for the server.
     scan(&mut world, 11, 1, SchedulingOptions::default()).outcome.unwrap();
     let refused = scan(&mut world, 12, 1, SchedulingOptions::default()).outcome;
     assert!(
@@ -120,7 +123,7 @@ fn who_came_later_does_not_overtake_a_queue_that_stands_still() {
 }
 
 #[test]
-fn a_server_has_as_many_at_work_as_it_may_and_the_most_urgent_comes_next() {
+fn a_server_runs_up_to_its_limit_and_the_most_urgent_operation_starts_next() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     for serial in 1..=5 {
         served(&mut world, serial, "vn");
@@ -149,7 +152,7 @@ fn a_server_has_as_many_at_work_as_it_may_and_the_most_urgent_comes_next() {
 }
 
 #[test]
-fn time_does_not_run_for_who_waits_for_its_turn() {
+fn time_in_the_queue_does_not_count_towards_a_steps_timeout() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -164,7 +167,7 @@ fn time_does_not_run_for_who_waits_for_its_turn() {
 }
 
 #[test]
-fn what_waits_for_a_person_keeps_nobody_from_its_turn() {
+fn a_stuck_operation_does_not_count_towards_the_limit() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -203,7 +206,7 @@ fn rotate(
 }
 
 #[test]
-fn what_waits_for_clients_keeps_nobody_from_its_turn() {
+fn a_rotation_that_waits_for_clients_does_not_count_towards_the_limit() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -224,7 +227,7 @@ fn what_waits_for_clients_keeps_nobody_from_its_turn() {
 }
 
 #[test]
-fn a_leaked_credential_goes_before_all_others_and_its_next_one_is_not_kept_when_it_is_called_off() {
+fn a_rotation_for_a_leak_starts_first_and_a_cancelled_rotation_drops_its_password() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -239,7 +242,7 @@ fn a_leaked_credential_goes_before_all_others_and_its_next_one_is_not_kept_when_
     assert!(world.state.operations[&world.operation(14)].wanted.is_some());
     world.cancel(&world.operation(14)).outcome.unwrap();
     assert_eq!(world.state.operations[&world.operation(14)].wanted, None);
-    // Behind one that is not published yet it would be drawn for the same version.
+    // A rotation cannot queue behind an unpublished one, because both passwords would have the same version.
     let refused = rotate(&mut world, 15, 3, false, QUEUE).outcome;
     assert!(matches!(refused, Err(Refusal::OperationInProgress { .. })), "{refused:?}");
     world.report(&world.operation(13), Outcome::Done);
@@ -251,7 +254,7 @@ fn a_leaked_credential_goes_before_all_others_and_its_next_one_is_not_kept_when_
 }
 
 #[test]
-fn a_new_tenant_waits_and_may_be_called_off_before_anything_is_begun() {
+fn a_queued_onboarding_can_be_cancelled_before_it_starts() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.limit(1, 64);
     world.create(1, "ward-1", "vn", None);
@@ -261,7 +264,7 @@ fn a_new_tenant_waits_and_may_be_called_off_before_anything_is_begun() {
     assert_eq!(status(&world, 2), Status::Undone);
     assert!(world.state.find_tenant("ward-2").is_err());
     world.create(3, "ward-2", "vn", None).outcome.unwrap();
-    // The one at work turns back: to its end it has its place.
+    // The running onboarding counts towards the limit until its rollback has finished.
     world.cancel(&world.operation(1)).outcome.unwrap();
     assert_eq!((status(&world, 1), status(&world, 3)), (Status::Undoing, Status::Queued));
     while world.report(&world.operation(1), Outcome::Done).is_some() {}
@@ -269,7 +272,7 @@ fn a_new_tenant_waits_and_may_be_called_off_before_anything_is_begun() {
 }
 
 #[test]
-fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_called_off() {
+fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -279,13 +282,13 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
     scan(&mut world, 11, 1, SchedulingOptions::default());
     world.delete(12, "ward-2", "ward-2").outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Queued, "active"));
-    // Whoever has to stop it now can.
+    // The tenant can still be suspended while its deletion is queued.
     let suspend = Command::SuspendTenant { tenant: TenantId::from_random(2), etag: String::new() };
     world.say(suspend).outcome.unwrap();
     world.cancel(&world.operation(12)).outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Undone, "suspended"));
 
-    // Behind another one of its tenant: when it is called off the other one still holds it.
+    // Cancelling a deletion that is queued behind another operation leaves that operation holding the tenant.
     let tenant = TenantId::from_random(1);
     let order = |serial| reeve_domain::tenant::Delete {
         tenant: TenantId::from_random(1),
@@ -301,7 +304,7 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
     let held = &world.state.tenants[&tenant];
     assert_eq!((life(&world, 1), held.operation.clone()), ("active", Some(world.operation(11))));
 
-    // Its turn comes with somebody else's change, and watchers hear that nobody is sent to it any more.
+    // Another operation's last report starts the deletion, and watchers see that the tenant is no longer served.
     world.delete(14, "ward-2", "ward-2").outcome.unwrap();
     world.report(&world.operation(11), Outcome::Done);
     let last = world.report(&world.operation(11), Outcome::Done).unwrap();
@@ -315,7 +318,7 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
 }
 
 #[test]
-fn of_the_same_moment_the_one_that_was_said_first_goes_first() {
+fn operations_with_the_same_timestamp_start_in_log_order() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     scan(&mut world, 50, 1, SchedulingOptions::default());
@@ -335,7 +338,7 @@ fn of_the_same_moment_the_one_that_was_said_first_goes_first() {
 }
 
 #[test]
-fn what_waits_before_a_more_urgent_one_is_as_urgent() {
+fn an_operation_inherits_the_priority_of_one_queued_behind_it() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -353,7 +356,7 @@ fn what_waits_before_a_more_urgent_one_is_as_urgent() {
 }
 
 #[test]
-fn a_leak_hastens_the_change_that_waits_for_its_turn_and_no_second_one_is_drawn_behind_it() {
+fn a_leak_makes_a_queued_rotation_urgent_instead_of_adding_another() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -376,7 +379,7 @@ fn a_leak_hastens_the_change_that_waits_for_its_turn_and_no_second_one_is_drawn_
 }
 
 #[test]
-fn a_restore_ends_what_waited_and_would_take_a_tenant_out() {
+fn a_registry_restore_cancels_queued_deletions_and_scans() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -405,12 +408,12 @@ fn a_restore_ends_what_waited_and_would_take_a_tenant_out() {
     }
     let kept = &world.state.tenants[&TenantId::from_random(2)];
     assert_eq!((kept.status.as_str(), kept.operation.clone()), ("active", None));
-    // What made its tenant, or only changes a password, still has its turn.
+    // A queued onboarding and a queued rotation stay in the queue.
     assert_eq!((status(&world, 12), status(&world, 4)), (Status::Queued, Status::Queued));
 }
 
 #[test]
-fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
+fn a_regions_limit_does_not_count_operations_on_silent_agents() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -434,8 +437,8 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     let plan = |world: &TestCluster, agents: &[&str]| {
         plan_queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
     };
-    assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "they are at work");
-    assert_eq!(plan(&world, &[]), [], "nobody would do it");
+    assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "the running operations fill the limit");
+    assert_eq!(plan(&world, &[]), [], "no agent could run them");
     let due = plan(&world, &["vn-2"]);
     let both = [13, 14].map(|n| StartOperation { operation: world.operation(n) });
     assert_eq!(due, both);
@@ -443,17 +446,17 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
         let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin.clone()));
         applied.outcome.unwrap();
         if begin.operation == world.operation(13) {
-            assert_eq!(queued(&world), (Status::Running, Status::Queued), "nobody else");
+            assert_eq!(queued(&world), (Status::Running, Status::Queued), "only the named operation starts");
         }
     }
     assert_eq!(queued(&world), (Status::Running, Status::Running));
     let again = StartOperation { operation: world.operation(13) };
     let applied = world.say_as(Actor::Pilot, Command::BeginOperation(again));
-    assert!(applied.outcome.is_ok() && applied.record.is_none(), "once");
+    assert!(applied.outcome.is_ok() && applied.record.is_none(), "a repeat changes nothing");
 }
 
 #[test]
-fn the_pilot_begins_no_more_than_the_region_may_bear() {
+fn the_controller_starts_no_more_than_the_regions_limit() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -477,7 +480,7 @@ fn the_pilot_begins_no_more_than_the_region_may_bear() {
 }
 
 #[test]
-fn a_server_is_never_given_more_than_it_may_by_anybody() {
+fn even_the_controller_cannot_exceed_a_servers_limit() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -491,7 +494,7 @@ fn a_server_is_never_given_more_than_it_may_by_anybody() {
 }
 
 #[test]
-fn limits_are_checked_and_wider_ones_begin_what_waits() {
+fn limits_are_validated_and_raising_them_starts_queued_operations() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -512,8 +515,8 @@ fn limits_are_checked_and_wider_ones_begin_what_waits() {
     let wider = world.limit(8, 64);
     assert_eq!(status(&world, 12), Status::Running);
     assert!(wider.events.contains(&Event::Operation(world.operation(12))));
-    assert_eq!(world.state.cluster.limits, None, "the default is not written down");
-    assert!(world.limit(8, 64).record.is_none(), "said twice");
+    assert_eq!(world.state.cluster.limits, None, "the default is not stored");
+    assert!(world.limit(8, 64).record.is_none(), "a repeat changes nothing");
 }
 
 #[test]
@@ -527,7 +530,7 @@ fn queues_are_bounded() {
     let refused = scan(&mut world, 50, 1, QUEUE).outcome.unwrap_err();
     assert!(refused.to_string().starts_with("8 operations of tenant t_"), "{refused}");
 
-    // The same request again, once there is room: it was told to come back.
+    // State does not remember a `QueueFull` refusal, so the same request succeeds once the queue has space.
     let late = |world: &mut TestCluster| {
         let order =
             Scan { tenant: TenantId::from_random(1), operation: OperationId::from_random(51), turn: QUEUE };
@@ -539,7 +542,7 @@ fn queues_are_bounded() {
 
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.limit(1, 64);
-    // A server holds 2000 databases at the most.
+    // A server holds at most 2000 databases, so the region needs more servers.
     for number in 2..=6 {
         let agent = format!("vn-{number}");
         world.enrol(&agent, "vn");

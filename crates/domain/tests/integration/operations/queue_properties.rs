@@ -1,6 +1,6 @@
 //! Property tests of the queue, with random requests, reports, cancellations and limits.
 //!
-//! No operation waits that could start, no tenant has two running, no limit is exceeded, and all finish.
+//! No operation stays queued if it could start, no tenant has two running, no limit is exceeded, and all finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +82,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
     }
 }
 
-/// What holds whatever was said: nobody waits who could begin, nobody is at work beside another one of its tenant.
+/// Checks that no queued operation could start and that no tenant has two running. Returns each server's running count.
 fn check(world: &TestCluster) -> BTreeMap<String, u32> {
     let state = &world.state;
     let queued: BTreeSet<OperationId> = state.queued.iter().map(|(_, _, id)| id.clone()).collect();
@@ -100,14 +100,14 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
     }
     assert!(at_work.values().all(|count| *count == 1), "{at_work:?}");
     for operation in open().filter(|o| o.status == Status::Queued) {
-        let tenant = state.tenants.get(&operation.tenant).expect("nobody waits for a tenant that is gone");
+        let tenant = state.tenants.get(&operation.tenant).expect("a queued operation's tenant exists");
         assert!(tenant.operation.is_some(), "{} waits for nothing", operation.id);
-        assert!(operation.steps.iter().all(|s| s.started.is_none()), "it is begun");
+        assert!(operation.steps.iter().all(|s| s.started.is_none()), "a queued operation has started a step");
         if tenant.operation.as_ref() == Some(&operation.id) {
             let limits = state.cluster.operation_limits();
             let here = servers.get(tenant.placement.group.as_str()).copied().unwrap_or_default();
             // Each region has one server here.
-            assert!(here >= limits.per_server.min(limits.per_region), "{} has room", operation.id);
+            assert!(here >= limits.per_server.min(limits.per_region), "{} could start", operation.id);
         }
     }
     servers
@@ -116,22 +116,22 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
     #[test]
-    fn whatever_is_said_nobody_waits_who_could_begin_and_all_come_to_their_end(acts in vec(act(), 1..120)) {
+    fn operations_start_as_soon_as_they_can_and_all_finish(acts in vec(act(), 1..120)) {
         let mut world = TestCluster::with_regions(&["vn", "eu"]);
         world.limit(2, 2);
         let mut before = BTreeMap::new();
         for (serial, act) in (100..).zip(&acts) {
-            // Now and then time stands still.
+            // Half of the entries have the same timestamp as the one before.
             world.now += serial % 2;
             play(&mut world, act, serial);
             let now = check(&world);
             let most = world.state.cluster.operation_limits();
-            // What waited for a person is at work again when the person says so, room or not.
+            // Cancelling a stuck operation makes it run again, even beyond the limit.
             let again = u32::from(matches!(act, QueueAction::Cancel { .. }));
             let most = most.per_server.min(most.per_region) + again;
             for (server, count) in &now {
                 let was = before.get(server).copied().unwrap_or_default();
-                prop_assert!(*count <= most.max(was + again), "{server}: {count} at work, {was} before, {most} may be");
+                prop_assert!(*count <= most.max(was + again), "{server}: {count} running, {was} before, limit {most}");
             }
             before = now;
         }
@@ -142,7 +142,7 @@ proptest! {
             check(&world);
         }
         let left: Vec<_> = world.state.open_operations().map(|o| (o.id.clone(), o.status)).collect();
-        // Behind one that waits for a person its tenant's others wait, too.
+        // A stuck operation also holds up its tenant's queued operations.
         let stuck = world.state.open_operations().any(|o| o.status == Status::Stuck);
         prop_assert!(left.is_empty() || stuck, "{left:?}");
     }

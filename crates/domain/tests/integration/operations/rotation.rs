@@ -19,7 +19,7 @@ const GRACE_MS: u64 = 60_000;
 const EHR: &str = "spiffe://hospital/svc/ehr";
 const LAB: &str = "spiffe://hospital/svc/lab";
 
-/// An active tenant, and two services.
+/// A cluster with an active tenant and two services.
 fn hospital() -> TestCluster {
     let mut world = TestCluster::with_regions(&["vn"]);
     onboard(&mut world, 1, "cho-ray");
@@ -82,7 +82,7 @@ fn liveness(world: &TestCluster) -> AgentLiveness {
     world.liveness_of(&["vn-1"])
 }
 
-/// What the pilot would say, said.
+/// Commits the commands that the controller plans, and returns their number.
 fn run_controller(world: &mut TestCluster) -> usize {
     let commands = plan(&world.state, &liveness(world), Stamp(world.now));
     for timeout in commands.iter().cloned() {
@@ -92,7 +92,7 @@ fn run_controller(world: &mut TestCluster) -> usize {
     commands.len()
 }
 
-/// What watchers hear of the login.
+/// The role and the credential version that a change sends to watchers.
 fn published_credential(applied: &Applied) -> Option<(String, u64)> {
     applied.events.iter().find_map(|event| match event {
         Event::Resolves(resolution) => Some((resolution.role.clone(), resolution.credential_version)),
@@ -111,7 +111,7 @@ fn waits_for(world: &TestCluster, serial: u64) -> Option<OperationDecision> {
 }
 
 #[test]
-fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_nobody_holds_it() {
+fn a_new_password_is_published_once_it_works_and_the_old_one_retired_once_unused() {
     let mut world = hospital();
     for (who, instance) in [(EHR, "p1"), (EHR, "p2"), (LAB, "p1")] {
         assert!(read(&mut world, who, instance).outcome.is_ok());
@@ -119,7 +119,7 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     let begun = rotate(&mut world, 2, false);
     assert!(matches!(begun.outcome, Ok(Answer::Operation { .. })), "{begun:?}");
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::PrepareLogin)));
-    assert_eq!(published_credential(&begun), Some((format!("{}_a", tenant()), 1)), "heard too early");
+    assert_eq!(published_credential(&begun), Some((format!("{}_a", tenant()), 1)), "published too early");
     let before = &world.state.tenants[&tenant()].credential;
     assert_eq!((before.version, before.active), (1, Slot::A));
 
@@ -133,7 +133,7 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
             named: vec!["svc/ehr (p1)".into(), "svc/ehr (p2)".into(), "svc/lab (p1)".into()]
         }))
     );
-    assert_eq!(run_controller(&mut world), 0, "nobody has acknowledged");
+    assert_eq!(run_controller(&mut world), 0, "no client has acknowledged");
 
     acknowledge(&mut world, EHR, "p1", 2);
     read(&mut world, EHR, "p2");
@@ -143,12 +143,12 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
             behind: 2,
             named: vec!["svc/ehr (p2)".into(), "svc/lab (p1)".into()]
         })),
-        "who has both holds both"
+        "reading the new password does not release the old one"
     );
     acknowledge(&mut world, EHR, "p2", 2);
     let again = acknowledge(&mut world, EHR, "p2", 2);
-    assert!(again.outcome.is_ok() && again.record.is_none(), "it is written down twice");
-    assert_eq!(run_controller(&mut world), 0, "the laboratory has not acknowledged");
+    assert!(again.outcome.is_ok() && again.record.is_none(), "a repeat was recorded");
+    assert_eq!(run_controller(&mut world), 0, "the service lab has not acknowledged");
     acknowledge(&mut world, LAB, "p1", 2);
     assert_eq!(run_controller(&mut world), 1);
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
@@ -157,16 +157,16 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     let tenant = &world.state.tenants[&tenant()];
     assert_eq!((tenant.credential.version, tenant.operation.clone()), (2, None));
     assert_eq!(tenant.credential.sealed(Slot::B).parts().aad, format!("credential/{}/b/2", tenant.id));
-    assert_eq!(world.state.holders[&tenant.id].len(), 1, "only who read the new one holds anything");
+    assert_eq!(world.state.holders[&tenant.id].len(), 1, "only readers of the new password remain");
 
-    // And back again, to the other login.
+    // The next rotation switches back to the first login.
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Done);
     assert_eq!(world.state.tenants[&self::tenant()].credential.active, Slot::A);
 }
 
 #[test]
-fn a_leaked_one_is_retired_at_once() {
+fn a_leaked_password_is_retired_at_once() {
     let mut world = hospital();
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, true);
@@ -174,14 +174,14 @@ fn a_leaked_one_is_retired_at_once() {
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
     let ordered = orders_for(&world.state, &name("vn-1"));
-    assert_eq!(ordered.len(), 1, "the agent does not hear of it");
+    assert_eq!(ordered.len(), 1, "the agent got no order");
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
-    assert!(world.state.holders.is_empty(), "what it opened opens nothing any more");
+    assert!(world.state.holders.is_empty(), "a retired password has no holders");
 }
 
 #[test]
-fn a_leak_hastens_the_change_that_is_at_work() {
+fn a_leak_makes_a_running_rotation_skip_its_grace_period() {
     let mut world = hospital();
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, false);
@@ -194,11 +194,11 @@ fn a_leak_hastens_the_change_that_is_at_work() {
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
     assert!(orders_for(&world.state, &name("vn-1"))[0].leaked);
     let late = rotate(&mut world, 4, true).outcome;
-    assert!(matches!(late, Err(Refusal::OperationInProgress { .. })), "nothing is waited for any more");
+    assert!(matches!(late, Err(Refusal::OperationInProgress { .. })), "there is no wait left to skip");
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
 
-    // Before it is published it loses the wait.
+    // A leak before publication also removes the wait for clients.
     read(&mut world, EHR, "p1");
     rotate(&mut world, 5, false);
     assert!(!orders_for(&world.state, &name("vn-1"))[0].leaked);
@@ -206,14 +206,18 @@ fn a_leak_hastens_the_change_that_is_at_work() {
     assert!(orders_for(&world.state, &name("vn-1"))[0].leaked);
     world.report(&world.operation(5), Outcome::Done);
     assert_eq!(at(&world, 5), (Status::Running, Some(Goal::RetireLogin)));
-    assert_eq!(world.state.operations[&world.operation(5)].wanted, None, "it is the tenant's own");
+    assert_eq!(
+        world.state.operations[&world.operation(5)].wanted,
+        None,
+        "the password has moved to the tenant"
+    );
 }
 
 #[test]
-fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
+fn a_rotation_for_a_leak_replaces_a_stuck_rotation() {
     let mut world = hospital();
     let mut version = 1;
-    // The former login could not be retired, or the next one not be taken back.
+    // The rotation is stuck either retiring the old login, or undoing the new one.
     for (stuck, is_published) in [(2, true), (5, false)] {
         rotate(&mut world, stuck, false);
         if is_published {
@@ -243,7 +247,7 @@ fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
 }
 
 #[test]
-fn who_does_not_follow_is_waited_for_as_long_as_the_grace_and_named() {
+fn a_client_that_never_acknowledges_is_named_after_the_grace_period() {
     let mut world = hospital();
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, false);
@@ -260,7 +264,7 @@ fn who_does_not_follow_is_waited_for_as_long_as_the_grace_and_named() {
 }
 
 #[test]
-fn nobody_waits_for_who_has_no_rights_any_more() {
+fn a_revoked_client_is_not_waited_for() {
     let mut world = hospital();
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, false);
@@ -271,7 +275,7 @@ fn nobody_waits_for_who_has_no_rights_any_more() {
 }
 
 #[test]
-fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
+fn a_rotation_can_be_undone_only_before_it_is_published() {
     let mut world = hospital();
     rotate(&mut world, 2, false);
     assert!(world.cancel(&world.operation(2)).outcome.is_ok());
@@ -292,7 +296,7 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
     assert!(refused.contains("published"), "{refused}");
     acknowledge(&mut world, EHR, "p1", 2);
     run_controller(&mut world);
-    // The former login cannot be retired: a person looks, and it goes on where it was.
+    // Retiring the old login keeps failing. After an operator's retry, the rotation resumes at that step.
     for _ in 0..5 {
         world.report(&world.operation(4), Outcome::Retry);
         world.now += 10_000;
@@ -309,7 +313,7 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
 }
 
 #[test]
-fn a_cluster_that_has_not_always_written_down_who_reads_waits_the_whole_grace_once() {
+fn a_password_older_than_holder_tracking_gets_the_full_grace_period() {
     let mut world = hospital();
     world.state.cluster.holders_since = Some(Stamp(world.now));
     world.now += 1;
@@ -319,17 +323,17 @@ fn a_cluster_that_has_not_always_written_down_who_reads_waits_the_whole_grace_on
         waits_for(&world, 2),
         Some(OperationDecision::Wait(Reason::Acknowledged { behind: 0, named: Vec::new() }))
     );
-    assert_eq!(run_controller(&mut world), 0, "somebody may hold it of whom nothing is known");
+    assert_eq!(run_controller(&mut world), 0, "the password may have untracked holders");
     world.now += GRACE_MS;
     assert_eq!(run_controller(&mut world), 1);
     world.report(&world.operation(2), Outcome::Done);
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(run_controller(&mut world), 1, "of the second version everybody is known");
+    assert_eq!(run_controller(&mut world), 1, "all holders of version 2 are tracked");
 }
 
 #[test]
-fn two_changes_at_once_are_refused_and_so_is_what_was_drawn_for_another_version() {
+fn a_concurrent_rotation_and_a_password_for_a_stale_version_are_refused() {
     let mut world = hospital();
     let (stale, mut long) = (order(&world, 9, false), order(&world, 8, false));
     long.grace_ms = u64::MAX;
@@ -348,7 +352,7 @@ fn two_changes_at_once_are_refused_and_so_is_what_was_drawn_for_another_version(
 }
 
 #[test]
-fn only_what_is_in_force_is_read_and_holders_are_bounded() {
+fn only_the_current_password_can_be_read_and_holders_are_bounded() {
     let mut world = hospital();
     let wrong = Command::ReadCredential(CredentialRead {
         tenant: tenant(),
@@ -357,8 +361,8 @@ fn only_what_is_in_force_is_read_and_holders_are_bounded() {
         instance: String::new(),
     });
     assert!(world.say_as(Actor::Principal(EHR.into()), wrong).outcome.is_err());
-    assert!(read(&mut world, EHR, "a b").outcome.is_err(), "an odd name");
-    assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "a version that never was");
+    assert!(read(&mut world, EHR, "a b").outcome.is_err(), "an invalid instance name");
+    assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "a version that does not exist");
     read(&mut world, LAB, "first");
     for process in 0..=HOLDERS_PER_PRINCIPAL_MAX {
         world.now += 1;
@@ -366,16 +370,16 @@ fn only_what_is_in_force_is_read_and_holders_are_bounded() {
     }
     let holders = &world.state.holders[&tenant()];
     assert_eq!(holders.len(), HOLDERS_PER_PRINCIPAL_MAX + 1);
-    assert!(!holders.iter().any(|h| h.instance == "p0"), "the one of longest ago goes");
-    assert!(holders.iter().any(|h| h.instance == "first"), "one pushes another out");
+    assert!(!holders.iter().any(|h| h.instance == "p0"), "the oldest holder is evicted");
+    assert!(holders.iter().any(|h| h.instance == "first"), "one principal evicted another's holder");
     assert_eq!(behind(&world.state, &tenant(), 2).count(), HOLDERS_PER_PRINCIPAL_MAX + 1);
-    // A process that ends says so, and holds nothing.
+    // A process that exits acknowledges the version after the current one, and so stops being a holder.
     acknowledge(&mut world, EHR, "p7", 2);
     assert_eq!(world.state.holders[&tenant()].len(), HOLDERS_PER_PRINCIPAL_MAX);
 }
 
 #[test]
-fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests() {
+fn the_schedule_rotates_the_oldest_a_few_at_a_time_and_backs_off_after_a_failure() {
     let mut world = hospital();
     for (serial, slug) in [(20, "hue"), (21, "da-nang"), (22, "bach-mai")] {
         world.now += 1_000;
@@ -402,19 +406,19 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
     );
 
     rotate(&mut world, 2, false);
-    assert_eq!(now(&world), [TenantId::from_random(20)], "one is at work");
+    assert_eq!(now(&world), [TenantId::from_random(20)], "one rotation is already running");
     world.report(&world.operation(2), Outcome::Failed);
     world.report(&world.operation(2), Outcome::Done);
     let others: Vec<TenantId> = [20, 21].map(TenantId::from_random).into();
-    assert_eq!(now(&world), others, "what failed rests");
+    assert_eq!(now(&world), others, "a failed rotation backs off");
     world.now += 3_600_000;
-    assert_eq!(now(&world), oldest, "and is tried again");
+    assert_eq!(now(&world), oldest, "the failed rotation is retried");
 
     rotate(&mut world, 3, true);
     world.report(&world.operation(3), Outcome::Done);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(now(&world), others, "it is as young as its last change");
+    assert_eq!(now(&world), others, "a manual rotation resets the age");
     let nobody = AgentLiveness::default();
     let silent = due(&world.state, &TenantCounts::of(&world.state), &nobody, Stamp(world.now), schedule);
-    assert!(silent.is_empty(), "an agent that is away is given orders");
+    assert!(silent.is_empty(), "a rotation is due on a silent agent");
 }

@@ -59,7 +59,7 @@ pub fn failover(target: Option<&str>, accept_data_loss: bool) -> Action {
     Action::Failover { target: target.map(name), accept_data_loss }
 }
 
-/// Synchronous, unless it is empty.
+/// A quorum of these standbys. It is synchronous unless it is empty.
 pub fn quorum(standbys: &str) -> Quorum {
     Quorum { standbys: standbys.split_whitespace().map(name).collect(), synchronous: !standbys.is_empty() }
 }
@@ -89,7 +89,7 @@ impl Scenario {
         plan(&self.group, &self.replication, &self.seen, self.now)
     }
 
-    /// The planner's decision, in short.
+    /// A short description of the planner's decision.
     pub fn decision(&self) -> String {
         let list = |names: &BTreeSet<Name>| names.iter().map(Name::as_str).collect::<Vec<_>>().join(" ");
         let mode = |quorum: &Quorum| if quorum.synchronous { "" } else { "async " };

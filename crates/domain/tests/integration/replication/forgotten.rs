@@ -13,7 +13,7 @@ use super::fixture::{Scenario, add_member};
 use crate::fixture::standbys::manage;
 use crate::fixture::{TestCluster, name};
 
-/// The report of vn-1, whose last topology had vn-2.
+/// A report from vn-1, whose last known topology included vn-2.
 fn seen(role: Role) -> Observation {
     let report = Report { role, peers: [name("vn-2")].into(), ..Report::default() };
     Observation { reports: [(name("vn-1"), report)].into(), ..Observation::default() }

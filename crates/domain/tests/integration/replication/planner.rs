@@ -151,7 +151,7 @@ fn a_promotion_ends_with_a_confirmed_quorum_or_a_new_election() {
         ),
         ("it gets a second try", |s| s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6), "promote b with c"),
         (
-            "it gets no third",
+            "it gets no third attempt",
             |s| {
                 s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6).commit();
                 s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6)
@@ -330,7 +330,7 @@ impl Scenario {
         self
     }
 
-    /// A standby that has received nothing for a lease.
+    /// A standby that has received nothing for the length of a lease.
     pub(super) fn quiet(&mut self, member: &str, lsn: u64) -> &mut Scenario {
         self.standby(member, lsn);
         self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = LEASE_EXPIRED_MS;

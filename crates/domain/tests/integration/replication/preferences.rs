@@ -8,7 +8,7 @@ use super::planner::{check, electing};
 use crate::fixture::name;
 
 impl Scenario {
-    /// Of `a`, `b` and `c`.
+    /// Sets the zones of `a`, `b` and `c`.
     fn zones(&mut self, zones: &str) -> &mut Scenario {
         for (member, zone) in self.group.members.iter_mut().zip(zones.split(' ')) {
             member.zone = Some(name(zone));

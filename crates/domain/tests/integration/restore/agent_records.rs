@@ -17,16 +17,16 @@ use reeve_domain::{Command, Epoch, PlacementNumber, Revision, Stamp, State, Tena
 
 use crate::fixture::{TestCluster, name, sealed};
 
-/// What an agent keeps: the newest record on each subject, handed out in the order of revisions.
+/// The agents' stores, which keep the newest record on each subject.
 #[derive(Clone, Default)]
 struct AgentStore {
     records: BTreeMap<(String, Subject), Statement>,
-    /// What the session looked at last.
+    /// The State at the session's last update.
     seen: State,
 }
 
 impl AgentStore {
-    /// The registry hands out what changed, as a session does.
+    /// Stores a record of everything that has changed, as an agent's session would.
     fn hear(&mut self, state: &State) {
         for group in state.groups.values() {
             let mut bodies: Vec<(Revision, StatementBody)> = of_group(state, group).into_iter().collect();
@@ -101,7 +101,6 @@ fn serves(state: &State, domain: &str) -> bool {
     resolve::by_claim(state, &claim).is_ok_and(|found| found.serves())
 }
 
-/// The admin of the snapshot is one afterwards.
 fn say(world: &mut TestCluster, command: Command) -> reeve_domain::Applied {
     world.say(command)
 }
@@ -117,7 +116,7 @@ fn fate(restored: &RestoredState, serial: u64) -> Option<(RestoreOutcome, Vec<Co
 }
 
 #[test]
-fn what_the_snapshot_does_not_know_comes_back_and_what_it_knows_is_made_newer() {
+fn records_restore_missing_tenants_and_update_stale_ones() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
@@ -135,23 +134,23 @@ fn what_the_snapshot_does_not_know_comes_back_and_what_it_knows_is_made_newer() 
     for domain in ["cho-ray.example", "bach-mai.example", "hue.example"] {
         assert!(serves(&state, domain), "{domain}");
     }
-    // The onboarding ended behind the snapshot: nobody does it again.
+    // The onboarding finished after the snapshot, and is not repeated.
     assert!(state.open.is_empty() && state.operations[&operation].has_ended());
     let back = state.tenant(&id(3)).unwrap();
     let was = world.state.tenant(&id(3)).unwrap();
     assert_eq!(back.credential, was.credential);
     assert!(back.placement.number > was.placement.number && back.modified > world.state.revision);
     let (plain, _) = merged(&snapshot, vec![]);
-    assert!(!serves(&plain, "bach-mai.example"), "it needs no record");
+    assert!(!serves(&plain, "bach-mai.example"), "the tenant came back without a record");
 }
 
 #[test]
-fn what_was_said_before_the_snapshot_decides_nothing() {
+fn records_older_than_the_snapshot_are_ignored() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
     kept.hear(&world.state);
-    // Another time, which the snapshot never knew: its tenant has the claim of one that is there now.
+    // These records come from a history that the snapshot never had. Their tenant has a current tenant's domain.
     let mut other = TestCluster::with_regions(&["vn"]);
     active(&mut other, 2, "cho-ray-old", "cho-ray.example");
     kept.hear(&other.state);
@@ -170,7 +169,7 @@ fn what_was_said_before_the_snapshot_decides_nothing() {
 }
 
 #[test]
-fn a_group_that_was_enrolled_behind_the_snapshot_comes_back_with_its_agent() {
+fn a_group_that_was_enrolled_after_the_snapshot_comes_back_with_its_agent() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let snapshot = world.state.clone();
     world.enrol("vn-2", "vn");
@@ -187,7 +186,7 @@ fn a_group_that_was_enrolled_behind_the_snapshot_comes_back_with_its_agent() {
 }
 
 #[test]
-fn what_is_gone_or_unheard_of_is_fenced_until_a_person_resumes_or_deletes_it() {
+fn a_tenant_that_is_deleted_or_has_no_record_is_fenced_until_resumed_or_deleted() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
@@ -240,7 +239,7 @@ fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_ba
     world.state = state;
     let resume =
         |world: &mut TestCluster| say(world, Command::ResumeTenant { tenant: id(2), etag: String::new() });
-    assert!(resume(&mut world).outcome.is_err(), "another holds its claim");
+    assert!(resume(&mut world).outcome.is_err(), "another tenant holds its claim");
     world.delete(11, "cho-ray", "cho-ray");
     let operation = world.operation(11);
     while world.report(&operation, Outcome::Done).is_some() {}
@@ -249,7 +248,7 @@ fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_ba
 }
 
 #[test]
-fn two_hosts_an_older_number_and_a_fork_are_fenced() {
+fn two_hosts_an_older_placement_number_or_conflicting_records_fence_a_tenant() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     let snapshot = world.state.clone();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
@@ -276,7 +275,7 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
         assert!(matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, _))), "{restored:?}");
         assert!(!serves(&state, "cho-ray.example"));
     }
-    // A move that both sides heard of is no conflict: the newer number holds.
+    // A move that both agents have recorded is not a conflict: the higher placement number wins.
     let moved = changed(&|statement, hosted| {
         statement.agent = name("eu-1");
         statement.revision = statement.revision.next();
@@ -297,7 +296,7 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
 }
 
 #[test]
-fn a_host_hears_of_a_tenant_again_when_what_it_is_told_changed() {
+fn an_agent_gets_a_new_record_only_when_a_recorded_field_changes() {
     let mut world = TestCluster::with_regions(&["vn"]);
     active(&mut world, 1, "cho-ray", "cho-ray.example");
     let was = world.state.tenant(&id(1)).unwrap().clone();
@@ -325,7 +324,7 @@ fn a_host_hears_of_a_tenant_again_when_what_it_is_told_changed() {
     }
 }
 
-/// What may be done to three tenants that want two domains.
+/// Random actions on three tenants that compete for two domains.
 fn acts() -> impl Strategy<Value = Vec<(u8, usize)>> {
     proptest::collection::vec((0..9u8, 0..3usize), 1..60)
 }
@@ -376,7 +375,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn whatever_happened_behind_the_snapshot_nobody_is_sent_to_the_wrong_place(
+    fn no_history_after_the_snapshot_routes_a_client_to_the_wrong_database(
         acts in acts(),
         cut in 0..60usize,
         deaf in 0..60usize,
@@ -386,7 +385,7 @@ proptest! {
         let mut snapshot = world.state.clone();
         for (at, act) in acts.iter().enumerate() {
             play(&mut world, *act);
-            // From some moment on nothing reaches the agents any more.
+            // After step `deaf`, the agents receive no more records.
             if at <= deaf {
                 kept.hear(&world.state);
             }
@@ -397,7 +396,7 @@ proptest! {
         let statements = kept.all();
         let (state, restored) = merged(&snapshot, statements.clone());
 
-        // Each tenant is as new as every record of it, or fenced, or known to be gone.
+        // Each tenant is at least as new as all of its records, or is fenced, or is known to be deleted.
         for statement in &statements {
             let Subject::Tenant(id) = statement.said.subject() else { continue };
             match (state.tenants.get(&id), &statement.said) {
@@ -410,7 +409,7 @@ proptest! {
                 (None, _) => prop_assert!(state.tombstones.contains_key(&id)),
             }
         }
-        // Claims lead where tenants say, and to one tenant each.
+        // The claim index matches the tenants' claims, and each claim belongs to one tenant.
         let mut claims = BTreeMap::new();
         for tenant in state.tenants.values() {
             for claim in tenant.claims.iter() {
@@ -424,14 +423,14 @@ proptest! {
         }
         let listed: BTreeMap<_, _> = state.claims.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         prop_assert_eq!(claims, listed);
-        // Who serves now and was heard of served like that when the agents last heard, or at the snapshot.
+        // The verdicts have consecutive revisions, and the last one is State's.
         let mut last = restored.applied.revision;
         for (_, applied) in &restored.verdicts {
             prop_assert_eq!(applied.revision, last.next());
             last = applied.revision;
         }
         prop_assert_eq!(state.revision, last);
-        // An agent that heard everything makes the State whole: nothing that is gone serves.
+        // If the agents received every record, only active tenants are served, and no active tenant is lost.
         if deaf >= acts.len() {
             for tenant in state.tenants.values().filter(|tenant| resolve::of(&state, tenant).serves()) {
                 let truth = world.state.tenants.get(&tenant.id);
@@ -442,7 +441,7 @@ proptest! {
                 prop_assert!(back.is_some(), "{} is lost", truth.slug);
             }
         }
-        // Chains lead to their heads.
+        // Every audit chain verifies up to its head.
         let mut shards: BTreeMap<String, Verifier> = BTreeMap::new();
         let all = world.applied.iter().filter(|a| a.revision <= snapshot.revision).cloned();
         let all = all.chain([restored.applied]).chain(restored.verdicts.into_iter().map(|(_, a)| a));
@@ -457,7 +456,7 @@ proptest! {
 }
 
 #[test]
-fn a_record_from_far_ahead_makes_the_leap_longer() {
+fn a_record_with_a_high_revision_increases_the_revision_bump() {
     let world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     kept.hear(&world.state);
@@ -468,7 +467,7 @@ fn a_record_from_far_ahead_makes_the_leap_longer() {
     assert!(state.clock >= Stamp(0));
 }
 
-/// Sets one number of a statement; false when it says nothing of the kind.
+/// Sets one numeric field of a statement. Returns false if the statement has no such field.
 type SetNumber = fn(&mut Statement, u64) -> bool;
 
 fn numbers() -> [(&'static str, SetNumber); 6] {
@@ -513,7 +512,7 @@ fn numbers() -> [(&'static str, SetNumber); 6] {
 }
 
 #[test]
-fn a_number_that_no_registry_gave_is_refused_with_its_record_and_nothing_is_changed() {
+fn an_implausible_number_is_refused_naming_its_record_and_changes_nothing() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let snapshot = world.state.clone();
     active(&mut world, 1, "cho-ray", "cho-ray.example");

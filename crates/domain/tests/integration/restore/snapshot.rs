@@ -1,4 +1,4 @@
-//! A restored State's numbers exceed all that a client can have seen, and it continues from the snapshot.
+//! A restored State continues from its snapshot, with revisions and epochs above any that a client can have seen.
 
 use reeve_domain::access::role::Role;
 use reeve_domain::audit::Verifier;
@@ -39,7 +39,7 @@ fn busy() -> TestCluster {
 }
 
 #[test]
-fn every_number_leaps_and_the_same_copy_restored_later_leaps_further() {
+fn a_restore_bumps_every_counter_and_a_later_restore_bumps_it_further() {
     let before = busy().state;
     let (first, node) = restored(&before, before.clock);
     assert!(first.revision.0 >= before.revision.0 + REVISION_BUMP_MIN);
@@ -53,7 +53,7 @@ fn every_number_leaps_and_the_same_copy_restored_later_leaps_further() {
     }
     assert!(node.node > before.next_node && first.next_node > node.node);
 
-    // An hour of a thousand changes a second in the first one is not enough to be ahead of the second.
+    // Even at a thousand changes per second, the first restored cluster cannot overtake one restored an hour later.
     let hour = 3_600_000;
     let (second, later) = restored(&before, before.clock.plus_millis(hour));
     assert!(second.revision.0 >= first.revision.0 + hour);
@@ -61,7 +61,7 @@ fn every_number_leaps_and_the_same_copy_restored_later_leaps_further() {
 }
 
 #[test]
-fn old_nodes_and_open_tokens_are_gone_and_everybody_else_stays() {
+fn old_nodes_and_open_tokens_are_gone_and_other_principals_stay() {
     let before = busy().state;
     let (after, node) = restored(&before, before.clock);
     assert_eq!(after.nodes.keys().collect::<Vec<_>>(), [&node.node]);
@@ -77,7 +77,7 @@ fn old_nodes_and_open_tokens_are_gone_and_everybody_else_stays() {
 }
 
 #[test]
-fn the_chain_goes_on_and_an_operation_in_flight_ends() {
+fn the_audit_chain_continues_and_an_open_operation_finishes() {
     let mut world = busy();
     let (state, made) = restored(&world.state, world.state.clock);
     world.state = state;
@@ -96,7 +96,7 @@ fn the_chain_goes_on_and_an_operation_in_flight_ends() {
 }
 
 #[test]
-fn what_was_answered_once_is_answered_alike() {
+fn a_repeated_request_gets_the_same_outcome_after_a_restore() {
     let mut world = busy();
     let order = world.order(5, "bach-mai", "vn", None);
     let command = Command::CreateTenant(order);
@@ -107,7 +107,7 @@ fn what_was_answered_once_is_answered_alike() {
 }
 
 #[test]
-fn a_state_of_nobody_and_the_same_cluster_again_are_refused() {
+fn an_empty_state_and_a_reused_cluster_id_are_refused() {
     let mut nobody = State::default();
     assert!(restore(&mut nobody, Stamp(1), order("c-2")).is_err());
     let mut same = busy().state;
@@ -124,7 +124,7 @@ fn a_state_of_nobody_and_the_same_cluster_again_are_refused() {
 }
 
 #[test]
-fn a_copy_whose_numbers_leave_no_room_is_refused_and_stays_as_it_is() {
+fn a_snapshot_with_counters_too_large_to_bump_is_refused_and_unchanged() {
     let sound = busy().state;
     type Spoil = fn(&mut State, u64);
     let odd: [(&str, Spoil); 4] = [

@@ -68,7 +68,7 @@ fn the_version_changes_exactly_when_the_admission_does_and_the_cache_agrees() {
                 && admission::tenants(&before, name).eq(admission::tenants(&state, name));
             let versions = (admission::version(&before, old), admission::version(&state, new));
             assert_eq!(versions.0 == versions.1, is_same, "{:?}", entry.command);
-            // Callers may come with an older State than the one before.
+            // A caller may pass an older State than the previous caller did.
             assert_eq!(cache.version(&state, new), versions.1);
             assert_eq!(cache.version(&before, old), versions.0);
             changes += usize::from(!is_same);

@@ -46,7 +46,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
 
     world.promote();
     assert_eq!(ordered(&world), ["vn-2"]);
-    assert!(operation::plan::plan(&world.state, &liveness, now).is_empty(), "its time starts again");
+    assert!(operation::plan::plan(&world.state, &liveness, now).is_empty(), "the step's timeout restarts");
     let step = &world.state.operations[&id].steps[0];
     assert_eq!((step.attempt, step.tries()), (2, 1));
     assert!(world.say_report(late).record.is_none());
@@ -104,7 +104,7 @@ fn watchers_learn_of_readable_standbys_of_the_election_and_of_the_new_primary() 
 }
 
 #[test]
-fn only_the_primary_reports_findings_and_readiness_and_it_closes_those_of_the_one_before() {
+fn only_the_primary_reports_findings_and_readiness_and_it_closes_its_predecessors_findings() {
     let mut world = TestCluster::hospital().with_standbys();
     let tenant = TenantId::from_random(1);
     let found = vec![ObservedFinding {

@@ -1,4 +1,4 @@
-//! A primary is named only once it has confirmed that it admits a tenant.
+//! A tenant resolves to a primary only after that primary has confirmed that it admits the tenant.
 
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::tenant::resolve;
@@ -16,7 +16,7 @@ fn world(has_standbys: bool) -> TestCluster {
     if has_standbys { world.with_standbys() } else { world }
 }
 
-/// For each tenant, whether it resolves. One that does not must be worth waiting for.
+/// Whether each tenant is served. Also checks that an unserved one is marked as changing its primary.
 fn serving(world: &TestCluster) -> [bool; 2] {
     [1, 2].map(|serial| {
         let resolution = resolve::of(&world.state, &world.state.tenants[&TenantId::from_random(serial)]);
@@ -29,7 +29,7 @@ fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied 
     world.say_as(Actor::Pilot, confirm_admission(agent, revision))
 }
 
-/// The tenants that watchers learn of as serving, with a revision that replaces what they have cached.
+/// Counts the tenants that watchers see as served, at a revision that replaces their cached one.
 fn announced(applied: &Applied) -> usize {
     let is_new =
         |event: &&Event| matches!(event, Event::Resolves(r) if r.serves() && r.modified == applied.revision);

@@ -123,7 +123,7 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
         assert_eq!(next(&world), expected);
     }
     world.say(Command::RestartGroup { group: name("vn-1") });
-    assert_eq!(next(&world), "", "a requested restart does it");
+    assert_eq!(next(&world), "", "the requested restart applies the update");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_primary_that_lowers_a_limit_restarts_first() {
 }
 
 #[test]
-fn the_history_keeps_who_asked_for_a_change_of_primary() {
+fn the_history_records_the_requester_of_a_change_of_primary() {
     let shut_down = Transition::Elect(Election {
         cause: Cause::PrimaryStopped,
         target: None,

@@ -11,7 +11,7 @@ use reeve_domain::{Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};
 
-/// Which tenant, and what it is now: its status, its home, and when its credential was published. None: it is gone.
+/// A tenant's number, and its new status, home region and credential publication time. `None` deletes the tenant.
 type Edit = (u64, Option<(Status, &'static str, u64)>);
 
 fn edit() -> impl Strategy<Value = Edit> {
@@ -28,7 +28,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn whatever_changes_between_two_looks(looks in prop::collection::vec(prop::collection::vec(edit(), 0..60), 1..30)) {
+    fn incremental_counts_match_a_full_scan(looks in prop::collection::vec(prop::collection::vec(edit(), 0..60), 1..30)) {
         let mut state = TestCluster::hospital().state;
         let model = state.tenants.values().next().unwrap().clone();
         let mut census = TenantCounts::default();

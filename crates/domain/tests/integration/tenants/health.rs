@@ -51,11 +51,11 @@ fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
 }
 
 #[test]
-fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
+fn a_transition_is_recorded_once_and_sent_to_watchers() {
     let mut world = TestCluster::hospital();
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), inside()), (tenant(2), inside())]).is_none());
     let applied = tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())]);
-    let applied = applied.expect("it is news");
+    let applied = applied.expect("the readiness has changed");
     let events: Vec<_> = applied
         .events
         .iter()
@@ -70,17 +70,20 @@ fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
     assert_eq!(record.reason, format!("turned away: {}", tenant(1)));
     let since = unready(&world, 1).unwrap().1;
 
-    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(), "it is known");
+    assert!(
+        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(),
+        "nothing has changed"
+    );
     tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::Full))]).unwrap();
-    assert_eq!(unready(&world, 1), Some((Cause::Full, since)), "not ready for as long, if for another cause");
+    assert_eq!(unready(&world, 1), Some((Cause::Full, since)), "a new cause keeps the start time");
     let tenant_1 = &world.state.tenants[&tenant(1)];
-    assert!(resolve::of(&world.state, tenant_1).serves(), "it is flagged, and whoever wants goes there");
+    assert!(resolve::of(&world.state, tenant_1).serves(), "a flagged tenant is still served");
     tell(&mut world, "vn-1", vec![(tenant(1), inside())]).unwrap();
     assert_eq!(unready(&world, 1), None);
 }
 
 #[test]
-fn the_audit_log_names_all_of_whom_a_report_is() {
+fn the_audit_log_names_every_tenant_of_a_report() {
     let turned = |serial: u64| ReadinessChange {
         tenant: tenant(serial),
         cause: [None, Some(Cause::Full), Some(Cause::Schema)][serial as usize % 3],
@@ -100,7 +103,7 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
     let all = order(TURNED_MAX).summary();
     assert_eq!(named(&all), TURNED_MAX);
     assert!(!all.contains("more"), "{all}");
-    // However many there were, a line has an end, and says how many are not in it.
+    // A very long summary is truncated, and ends with the number of tenants that it leaves out.
     let cut = order(5_000).summary();
     let left: usize = cut.rsplit_once("; ").unwrap().1.strip_suffix(" more").unwrap().parse().unwrap();
     assert_eq!(named(&cut) + left, 5_000);
@@ -108,7 +111,7 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
 }
 
 #[test]
-fn another_schema_than_the_registrys_is_not_ready_and_an_unknown_one_is_no_verdict() {
+fn a_different_schema_version_is_not_ready_and_an_unknown_one_is_ignored() {
     let mut world = TestCluster::hospital();
     let found = |version| ProbeOutcome::In { schema_version: version };
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), found(None))]).is_none());
@@ -119,7 +122,7 @@ fn another_schema_than_the_registrys_is_not_ready_and_an_unknown_one_is_no_verdi
 }
 
 #[test]
-fn an_instance_at_a_later_epoch_than_the_registrys_is_not_ready_until_the_registry_is_there_too() {
+fn an_instance_at_a_later_epoch_than_the_registrys_is_not_ready_until_the_registry_catches_up() {
     let mut world = TestCluster::hospital();
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let comes_in = || vec![(tenant(1), inside())];
@@ -133,7 +136,7 @@ fn an_instance_at_a_later_epoch_than_the_registrys_is_not_ready_until_the_regist
 }
 
 #[test]
-fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
+fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     let mut world = TestCluster::hospital();
     let foreign = vec![(tenant(3), not(Cause::TurnedAway)), (tenant(9), not(Cause::Full))];
     assert!(tell(&mut world, "vn-1", foreign).is_none());
@@ -149,7 +152,7 @@ fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
     let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
-    assert!(applied.outcome.is_ok() && applied.record.is_none(), "another's tenant");
+    assert!(applied.outcome.is_ok() && applied.record.is_none(), "another agent's tenant");
     let late = order(epoch, 1);
     world.say(Command::FenceGroup { group: name("vn-1") });
     let applied = world.say_as(actor(), Command::ReportReadiness(late));
@@ -166,7 +169,7 @@ fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
 }
 
 #[test]
-fn who_is_not_served_is_not_spoken_of() {
+fn reports_on_a_suspended_tenant_are_ignored() {
     let mut world = TestCluster::hospital();
     let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
     world.say(suspend);
@@ -197,7 +200,7 @@ fn stats(world: &TestCluster) -> DatabaseMeasurements {
     }
 }
 
-/// Everything that is not good, except the backup and the integrity check: there is none, so they are unknown.
+/// The conditions that are not good, except `backup` and `integrity`, which are always unknown in these tests.
 fn bad(
     world: &TestCluster,
     liveness: &AgentLiveness,
@@ -216,14 +219,14 @@ fn bad(
 }
 
 #[test]
-fn what_is_well_is_good_and_what_nobody_looked_at_is_unknown() {
+fn healthy_conditions_are_good_and_unmeasured_ones_are_unknown() {
     let world = TestCluster::hospital();
     assert_eq!(bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS), []);
     assert_eq!(
         bad(&world, &AgentLiveness::default(), None, NO_TERMS),
         ["agent", "ready", "isolated", "load", "upkeep"].map(|name| (name, Grade::Unknown))
     );
-    // What was seen long ago proves nothing.
+    // Stale measurements do not count.
     let mut later = world.clone();
     later.now += 200_000;
     let stale = bad(&later, &liveness(&world), Some(&stats(&world)), NO_TERMS);
@@ -240,7 +243,7 @@ fn what_is_well_is_good_and_what_nobody_looked_at_is_unknown() {
 }
 
 #[test]
-fn a_round_of_the_instance_proves_nothing_of_a_database_that_it_did_not_look_into() {
+fn a_check_of_the_instance_does_not_count_for_a_database_that_it_skipped() {
     let world = TestCluster::hospital();
     let since = |ago_ms: u64| {
         let mut later = world.clone();
@@ -248,12 +251,12 @@ fn a_round_of_the_instance_proves_nothing_of_a_database_that_it_did_not_look_int
         let seen = DatabaseMeasurements { audited: Some(Stamp(world.now)), ..stats(&later) };
         bad(&later, &liveness(&later), Some(&seen), NO_TERMS)
     };
-    assert_eq!(since(1_200_000), [], "its turn was a while ago");
+    assert_eq!(since(1_200_000), [], "the database's last check still counts");
     assert_eq!(since(1_200_001), [("isolated", Grade::Unknown)]);
 }
 
 #[test]
-fn where_a_turn_takes_longer_each_proof_counts_for_longer() {
+fn checks_stay_valid_longer_on_a_server_with_more_tenants() {
     let since = |tenants: u64, tried_ms: u64, audited_ms: u64| {
         let mut world = TestCluster::hospital();
         world.now += 10_000_000;
@@ -273,7 +276,7 @@ fn where_a_turn_takes_longer_each_proof_counts_for_longer() {
 }
 
 #[test]
-fn each_thing_that_is_wrong_is_graded() {
+fn each_problem_has_its_grade() {
     let world = TestCluster::hospital();
     let one = |change: &dyn Fn(&mut TestCluster, &mut DatabaseMeasurements), terms| {
         let (mut world, mut stats) = (world.clone(), stats(&world));
@@ -357,7 +360,7 @@ fn a_quota_is_graded_by_what_the_primary_reports() {
 }
 
 #[test]
-fn what_stops_the_whole_server_is_bad_for_each_tenant() {
+fn a_problem_of_the_entire_server_is_bad_for_each_tenant() {
     use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 
     for (kind, detail, condition) in [

@@ -34,7 +34,7 @@ fn a_tenant_with_a_locale_is_placed_only_on_an_agent_that_can_create_it() {
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     world.report_config("vn-2", &[]);
-    // The second one goes there too, although the old agent is emptier.
+    // The second tenant goes to the same agent, although the old agent has fewer tenants.
     for serial in [1, 2] {
         world.create_with_locale(serial, "vi-VN").outcome.unwrap();
         let id = TenantId::from_random(serial);

@@ -33,7 +33,7 @@ fn a_dedicated_tenant_gets_an_empty_group_and_no_neighbour() {
 }
 
 #[test]
-fn what_keeps_a_tenant_out_of_each_group_is_said() {
+fn each_group_reports_why_it_cannot_take_a_tenant() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     let obstacles_for = |world: &TestCluster, class| -> Vec<String> {
         let region = name("vn");
@@ -59,20 +59,20 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
         "vn-2 is down: its PostgreSQL does not answer, or takes no writes",
     ];
     assert_eq!(obstacles_for(&world, Class::Shared), all);
-    assert!(create(&mut world, 3, Class::Shared).is_err(), "placed on one that is down");
+    assert!(create(&mut world, 3, Class::Shared).is_err(), "placed on a group that is down");
 
     world.up("vn-2", true);
     let full = world.state.groups.get_mut(&name("vn-2")).unwrap();
     full.capacity = 1;
     assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is full: it holds 1 databases");
-    assert!(create(&mut world, 4, Class::Shared).is_err(), "placed beyond what it may hold");
+    assert!(create(&mut world, 4, Class::Shared).is_err(), "placed beyond the group's capacity");
     world.state.groups.get_mut(&name("vn-2")).unwrap().fenced = true;
     assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is fenced");
-    assert!(create(&mut world, 5, Class::Shared).is_err(), "placed on one that is fenced");
+    assert!(create(&mut world, 5, Class::Shared).is_err(), "placed on a group that is fenced");
 }
 
 #[test]
-fn nobody_is_placed_where_the_folder_of_its_schema_cannot_be_used() {
+fn no_tenant_is_placed_where_the_folder_of_its_schema_cannot_be_used() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);

@@ -24,7 +24,7 @@ fn two_groups() -> TestCluster {
     world
 }
 
-/// Runs a detector for so many rounds, in each of which `beating` send a heartbeat. Returns the silent members.
+/// Runs a detector for some rounds, in each of which the `beating` members send a heartbeat. Returns the silent ones.
 fn watch(
     world: &mut TestCluster,
     (detector, liveness): &mut (Detector, AgentLiveness),

@@ -111,7 +111,7 @@ fn a_refused_limit_leaves_the_rest_of_the_update_undone() {
 }
 
 #[test]
-fn a_quota_that_is_reached_already_is_refused_unless_it_is_looser_than_the_present_one() {
+fn a_quota_that_is_already_reached_is_refused_unless_it_is_looser_than_the_present_one() {
     let mut world = cluster();
     upgrade_agents(&mut world);
     assert_refused(set(&mut world, quota(20, false, None)), "at least 8.0 MiB");

@@ -16,7 +16,7 @@ use crate::fixture::{TestCluster, name};
 
 const GIB: u64 = 1 << 30;
 
-/// Changes nothing.
+/// An update that changes nothing.
 fn unchanged(tenant: u64) -> Set {
     Set {
         update: Update {
@@ -44,7 +44,7 @@ fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
     world.say(command).outcome.map(drop)
 }
 
-/// Makes every agent one that reports usage.
+/// Makes every agent announce that it reports usage.
 fn upgrade_agents(world: &mut TestCluster) {
     let members: Vec<_> = world.state.groups.values().flat_map(|group| group.members.clone()).collect();
     for member in members {
@@ -54,7 +54,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     }
 }
 
-/// By the names of their golden files.
+/// Sample commands, each with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let limits = Set {
         regions: Some(vec![name("vn"), name("eu")]),
@@ -73,7 +73,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// The part of the full log in which a tenant gets limits and a group runs short.
+/// The part of the full log in which a tenant gets limits and a group runs short of capacity.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     let served = world.state.tenants.values().find(|tenant| tenant.has_database());

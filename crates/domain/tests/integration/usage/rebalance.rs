@@ -63,7 +63,7 @@ impl Fleet {
         }
     }
 
-    /// The moves, the groups that are left out, and what stays uneven, one to a line.
+    /// Lists the moves, the excluded groups and the remaining imbalances, one per line.
     fn plan(&self) -> String {
         let state = &self.world.state;
         let (mut reports, mut averages) = (Reports::default(), Averages::default());

@@ -1,4 +1,4 @@
-//! The search for a rebalance's moves, on figures alone.
+//! Tests the search for a rebalance's moves, using plain numbers instead of State.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +103,7 @@ fn a_plan_says_that_it_was_cut_short() {
     }
 }
 
-/// A check reads much of State, so their number is what a plan costs. Every tenant with every group would be a million.
+/// Each check reads much of State, so checks dominate a plan's cost. Checking every pair would take a million.
 #[test]
 fn ten_thousand_tenants_need_few_checks() {
     let regions = [name("vn")];
@@ -116,7 +116,7 @@ fn ten_thousand_tenants_need_few_checks() {
         Ok(())
     });
     assert_eq!((found.is_limited, &found.uneven), (false, &Vec::new()));
-    // An even share for the five empty groups is 500 average tenants.
+    // An even share for the five empty groups would take 500 average tenants, so the plan must pick large ones.
     assert!(found.moves.len() < 400, "{} moves", found.moves.len());
     assert!(checks < 50_000, "{checks} checks");
 }

@@ -23,7 +23,7 @@ fn disk(purpose: Purpose, free_gib: u64, full_in_h: Option<u64>) -> Disk {
     }
 }
 
-/// The report of vn-1, which is healthy until it is changed.
+/// A healthy report from vn-1, with `change` applied.
 fn reports(change: impl FnOnce(&mut Report)) -> Reports {
     let load = Load { size_bytes: Some(GIB / 2), ..Load::default() };
     let mut report = Report {
@@ -85,7 +85,7 @@ fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
 }
 
 #[test]
-fn placement_skips_a_group_while_it_is_short() {
+fn placement_skips_a_group_while_it_is_short_of_capacity() {
     let mut world = cluster();
     upgrade_agents(&mut world);
     let (disk_space, connections) = ("is short of disk space on vn-1", "is short of connections on vn-1");
@@ -106,7 +106,7 @@ fn placement_skips_a_group_while_it_is_short() {
     }
     assert!(world.create(7, "hue", "vn", None).outcome.is_err());
 
-    // The emptier group is the one that is short.
+    // The group with fewer tenants is the one that is short of capacity.
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     let mut both = reports(|_| {});

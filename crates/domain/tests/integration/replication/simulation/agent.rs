@@ -36,7 +36,7 @@ pub struct Host {
     /// The end of the later of the two leases.
     pub deadline: u64,
     pub is_guard_armed: bool,
-    /// At its last step it trusted a timeline number that stands for another history on the leader.
+    /// Whether its last step trusted a timeline number that has a different history on the leader.
     pub is_misled: bool,
 }
 
@@ -289,7 +289,7 @@ impl Host {
         }
     }
 
-    /// There is an election, or this member is the leader and does not run as a primary.
+    /// Runs during an election, or when this member is the leader and is not yet running as a primary.
     fn stand_for_election(&mut self, topology: &Topology, random: &mut Random) {
         let postgres = &mut self.postgres;
         self.agent.copy = None;

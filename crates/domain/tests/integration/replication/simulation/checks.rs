@@ -15,7 +15,7 @@ pub enum Violation {
         commit: Commit,
         primary: usize,
     },
-    /// This standby follows a primary whose timeline has the same number as its own, and another history.
+    /// This standby follows a primary whose timeline has the same number as its own but a different history.
     TimelineReused(usize),
     NoRecovery(Decision),
 }
@@ -36,7 +36,7 @@ impl Commit {
 }
 
 impl World {
-    /// At most one member admits tenants. One whose guard is late may too, if no quorum streams from it.
+    /// At most one member accepts writes. A second may, if its guard is late and no quorum streams from it.
     pub fn check_one_writer(&self) -> Result<(), Violation> {
         let mut writers = (0..HOSTS).filter(|index| {
             self.hosts[*index].postgres.primary().is_some_and(|primary| {
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// The primary acknowledges commits, every standby streams, and the quorum has all that are local.
+    /// Whether the primary acknowledges commits, every standby streams, and every local standby is in the quorum.
     pub fn has_recovered(&self) -> bool {
         let (registry, index) = (&self.registry, self.registry.primary());
         let (replication, Some(primary)) = (&registry.replication, self.hosts[index].postgres.primary())

@@ -15,12 +15,12 @@ pub const REGISTRY: usize = HOSTS;
 /// When each fault ends, in true time.
 #[derive(Default)]
 pub struct Faults {
-    /// Powered off or frozen. For the registry: without a quorum.
+    /// The host is powered off or frozen. For the registry, this means that it has no quorum.
     pub host_stopped_until: [u64; HOSTS + 1],
     pub agent_down_until: [u64; HOSTS],
     /// After a thaw, PostgreSQL may run before the guard does.
     pub guard_late_until: [u64; HOSTS],
-    /// By sender and receiver.
+    /// Network cuts, indexed by sender and then by receiver.
     pub cut_until: [[u64; HOSTS + 1]; HOSTS + 1],
     /// Reports and answers are lost, delayed and reordered.
     pub unreliable_until: u64,
@@ -62,7 +62,7 @@ impl World {
         self.log(format!("{victim} (other {other}, until {until}): {fault}"));
     }
 
-    /// Replaces a primary that runs and cannot learn of it, so that only the leases keep two writers apart.
+    /// Fails over from a running primary that is unreachable, so that only the leases prevent two writers.
     fn fail_over_unreachable_primary(&mut self) {
         let primary = self.registry.primary();
         let is_quiet = |report: &Report| report.quiet_ms > LEASE_MS;
@@ -207,7 +207,7 @@ impl World {
         self.command(Action::Resume);
     }
 
-    /// A person is needed only if the old primary has lost its data, and the standbys may lack commits.
+    /// An operator is needed only if the old primary has lost its data and the standbys may lack commits.
     pub fn force_failover_after_data_loss(&mut self) -> bool {
         let has_data = |index: &usize| self.hosts[*index].postgres.is_consistent();
         let is_unsafe = matches!(

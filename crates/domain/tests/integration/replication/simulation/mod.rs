@@ -14,7 +14,7 @@ use checks::Violation;
 use world::World;
 
 const SEEDS: u64 = 300;
-/// No group has more members. They are identified by their index.
+/// The maximum number of members in a group. Members are identified by their index.
 const HOSTS: usize = reeve_domain::group::replication::MEMBERS_MAX;
 
 /// SplitMix64.

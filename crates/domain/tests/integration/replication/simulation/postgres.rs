@@ -24,7 +24,7 @@ pub struct Quorum {
 
 #[derive(Debug, Default)]
 pub struct Postgres {
-    /// Empty: there is no usable data directory.
+    /// Empty if there is no usable data directory.
     pub wal: Vec<Record>,
     pub process: Process,
     pub frozen_until: u64,
@@ -55,7 +55,7 @@ pub struct Primary {
     pub flushed: [Option<usize>; HOSTS],
     /// The positions of commits that are not acknowledged yet.
     pub waiting: Vec<usize>,
-    /// A person forced a failover without stopping it.
+    /// An operator forced a failover without stopping this primary.
     pub is_overruled: bool,
 }
 

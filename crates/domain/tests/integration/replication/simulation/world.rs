@@ -229,7 +229,7 @@ impl World {
             self.log(format!("epoch {}: {transition:?}", self.registry.replication.epoch));
             self.excuse_accepted_loss(&transition);
         }
-        panic!("the planner does not come to rest:\n{}", self.events.join("\n"));
+        panic!("the planner does not converge:\n{}", self.events.join("\n"));
     }
 
     /// Standbys stream from whatever runs at their upstream's address, even another standby.

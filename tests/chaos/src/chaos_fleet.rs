@@ -11,20 +11,20 @@ use reeve_local::{Builder, Fleet};
 use crate::faults::clock::Clocks;
 use crate::faults::disk::full::SmallDisk;
 
-/// Nodes that may be added in one life of a world.
+/// The number of nodes that may be added during one run.
 pub const SPARES: u64 = 3;
 
 pub struct ChaosFleet {
     pub fleet: Fleet,
-    /// None: the nodes live by the machine's clock.
+    /// The fake clocks; `None` if the nodes use the machine's clock.
     pub clocks: Option<Clocks>,
-    /// The nodes' own disks, where they have one.
+    /// The small disks, by node id.
     pub disks: BTreeMap<u64, SmallDisk>,
-    /// What is left to chance, by a seed.
+    /// The seeded source of all random choices.
     pub chance: StdRng,
 }
 
-/// A node of a fleet, by what it is now.
+/// Selects a node by its current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
     Leader,
@@ -34,14 +34,14 @@ pub enum NodeRole {
 /// A registry without agents.
 pub fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
-    // They compare their States all the while: a node that is stopped for it makes the play fail.
+    // The nodes compare their states continuously. If one is stopped for diverging, the run fails.
     let settings = toml::toml! {
         [raft]
         compare_ms = 200
         [disk]
         reserve_mb = 8
         ballast_mb = 0
-        // Streams of other nodes stay open until then, and no call of these clients takes so long.
+        // Peer streams stay open until the drain timeout, so keep it short. No client call here takes that long.
         [runtime]
         drain_ms = 1_000
     };
@@ -49,7 +49,7 @@ pub fn registry() -> Builder {
 }
 
 impl ChaosFleet {
-    /// As the builder says.
+    /// Starts a fleet with the machine's clock.
     pub async fn start(builder: Builder, seed: u64) -> Result<ChaosFleet> {
         Ok(ChaosFleet {
             fleet: builder.start().await?,
@@ -59,14 +59,14 @@ impl ChaosFleet {
         })
     }
 
-    /// The same, with clocks that can be set.
+    /// Starts a fleet whose nodes have fake clocks.
     pub async fn with_clocks(builder: Builder, seed: u64) -> Result<ChaosFleet> {
         let clocks = Clocks::new()?;
         let world = ChaosFleet::start(clocks.plant(builder), seed).await?;
         Ok(ChaosFleet { clocks: Some(clocks), ..world })
     }
 
-    /// Moves each node to a small disk of its own. It takes root.
+    /// Moves each node to its own small disk. Needs root.
     pub async fn shrink_disks(&mut self) -> Result<()> {
         for node in self.fleet.nodes() {
             node.stop().await?;
@@ -77,7 +77,7 @@ impl ChaosFleet {
         Ok(())
     }
 
-    /// Which node that is now.
+    /// The id of the leader, or of a random follower.
     pub async fn id(&mut self, who: NodeRole) -> Result<u64> {
         let leader = self.fleet.leader().await?.id();
         if who == NodeRole::Leader {
@@ -94,7 +94,7 @@ impl ChaosFleet {
         ids.filter(|id| *id != than).collect()
     }
 
-    /// A coin.
+    /// A random boolean.
     pub fn flip(&mut self) -> bool {
         self.chance.random()
     }

@@ -14,9 +14,9 @@ pub fn schema() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("schema")
 }
 
-/// Three nodes, two regions, agents that a service manager would start again.
+/// Three nodes and two regions. Agents are restarted when they die.
 pub fn builder() -> Builder {
-    // The first test of the process sets it up; the others find it so.
+    // Sets up logging. Only the first call in a process has an effect.
     let filter = std::env::var("REEVE_LOG").unwrap_or_else(|_| "warn".to_owned());
     tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init().ok();
     Fleet::builder()
@@ -26,7 +26,7 @@ pub fn builder() -> Builder {
         .restart(RestartPolicy::Agents)
 }
 
-/// Starts it.
+/// Starts the fleet that `builder` describes.
 pub async fn start() -> Result<Fleet> {
     builder().start().await
 }

@@ -3,10 +3,10 @@
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
-/// A point in the callers' time: whoever got an answer before another asked has the smaller one.
+/// The clients' logical clock. A response that arrived before another call started has the smaller value.
 pub type LogicalTime = u64;
 
-/// Everything that was seen from outside.
+/// Everything that the clients observed.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub calls: Vec<Call>,
@@ -15,7 +15,7 @@ pub struct History {
     pub(crate) now: LogicalTime,
 }
 
-/// A change that somebody wanted.
+/// A requested change.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub wanted: TenantAction,
@@ -34,15 +34,15 @@ pub enum TenantAction {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The registry said yes; what it named must be there for ever.
+    /// The registry acknowledged it, so the tenant and operation must never be lost.
     Acked { tenant: String, operation: String },
-    /// It said no, and nothing may have changed.
+    /// The registry refused it, so it must have had no effect.
     Refused(String),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// How fresh an answer was asked to be.
+/// The requested read level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     Linearizable,
@@ -50,21 +50,21 @@ pub enum Level {
     Stale,
 }
 
-/// A resolve and what it said.
+/// A resolve and its response.
 #[derive(Clone, Debug)]
 pub struct ResolveRecord {
     pub node: u64,
     pub level: Level,
     pub requested_at: LogicalTime,
     pub answered: LogicalTime,
-    /// None for a refusal, which names nobody.
+    /// `None` for a refusal, which contains no host.
     pub revision: Option<u64>,
     pub group: String,
-    /// Places to write that it named.
+    /// The write endpoints in the response.
     pub hosts: Vec<String>,
 }
 
-/// A fence, from the moment it was acknowledged to the moment its end was asked for.
+/// A fence, from its acknowledgement until its removal was requested.
 #[derive(Clone, Debug)]
 pub struct Fence {
     pub group: String,
@@ -74,12 +74,12 @@ pub struct Fence {
     pub lowered_at_revision: Option<u64>,
 }
 
-/// Takes the notes of many callers at once.
+/// Records the history of concurrent clients.
 #[derive(Default)]
 pub struct Recorder(Mutex<History>);
 
 impl Recorder {
-    /// A new moment, later than all before.
+    /// Advances the logical clock, and returns its value.
     pub fn now(&self) -> LogicalTime {
         self.with(|history| {
             history.now += 1;
@@ -88,11 +88,11 @@ impl Recorder {
     }
 
     pub fn with<T>(&self, note: impl FnOnce(&mut History) -> T) -> T {
-        // A caller that panicked fails its test; what the others noted stays true.
+        // Ignore poisoning: a client's panic fails the test anyway, and the other records stay valid.
         note(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What was noted so far.
+    /// The history so far.
     pub fn history(&self) -> History {
         self.with(|history| history.clone())
     }
@@ -107,7 +107,7 @@ impl History {
         })
     }
 
-    /// The last acknowledged wish for a tenant.
+    /// The last acknowledged action on a tenant.
     pub fn last_wish(&self, slug: &str) -> Option<TenantAction> {
         self.acked().filter(|(call, ..)| call.slug == slug).last().map(|(call, ..)| call.wanted)
     }

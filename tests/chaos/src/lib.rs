@@ -8,8 +8,8 @@
 //! scenarios, round       scripted fault sequences, and random ones
 //! linearizability        checks the register workload's history
 //! watch                  watchers, and checks of their streams
-//! invariants             observe(fleet) ─► judge(history, observed): one file per invariant
-//! violation              tells a violated invariant from a run that could not finish
+//! invariants             observe(fleet) ─► verify(history, observed): one file per invariant
+//! violation              distinguishes a violated invariant from a run that could not finish
 //! probes                 a process's metrics, memory and system calls
 //! mixed_version          nodes that act as different releases
 //! ```

@@ -20,16 +20,16 @@ use tokio::task::JoinSet;
 use crate::chaos_fleet::{SPARES, registry};
 use crate::workloads::steady::create_region;
 
-/// The variable that says which release a node is.
+/// The variable that sets the release that a node simulates.
 pub const RELEASE: &str = "REEVE_PRETEND_VERSION";
 pub const OLD: u32 = Versions::KNOWN.max;
 pub const NEW: u32 = OLD + 1;
 
-/// What every program here says of itself.
+/// The program version that every node reports.
 pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How a node ends when it may not go on.
+/// The exit code of a fatal error.
 const FATAL: i32 = 70;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,12 +38,12 @@ pub fn old() -> Builder {
     registry().node_env(RELEASE, &OLD.to_string())
 }
 
-/// The same, and whoever is added comes as the new release, which can live in a cluster of either.
+/// Like `old`, but added nodes run the new release, which supports both cluster versions.
 pub fn old_with_new_spares() -> Builder {
     (4..=3 + SPARES).fold(old(), |builder, id| builder.node_env_of(id, RELEASE, &NEW.to_string()))
 }
 
-/// The registry as one node knows it.
+/// The cluster according to one node's local state.
 pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let level = Some(read_level::Level::Stale(Default::default()));
     let request =
@@ -51,7 +51,7 @@ pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
-/// Stops a node in peace and starts it as another release.
+/// Stops a node gracefully, and restarts it as another release.
 pub async fn change(fleet: &Fleet, id: u64, release: u32) -> Result<()> {
     let node = fleet.node(id)?;
     node.stop().await?;
@@ -60,7 +60,7 @@ pub async fn change(fleet: &Fleet, id: u64, release: u32) -> Result<()> {
     fleet.wait_whole().await
 }
 
-/// Until every node is at the new version.
+/// Waits until every node is at the new cluster version.
 pub async fn raised(fleet: &Fleet) -> Result<()> {
     until("the new version on every node", TIMEOUT, async || {
         let mut versions = Vec::new();
@@ -72,7 +72,7 @@ pub async fn raised(fleet: &Fleet) -> Result<()> {
     .await
 }
 
-/// Every node has come to the same State.
+/// Waits until every node has the same state.
 pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
     until("the same State on every node", TIMEOUT, async || {
         let mut seen = Vec::new();
@@ -85,24 +85,24 @@ pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
     .await
 }
 
-/// The node ends with the status of a node that may not go on, and its log says why.
+/// Checks that the node exits with a fatal error, and that its log gives the reason.
 pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
     until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     let code = node.exit_code();
     ensure!(code == Some(FATAL), "node {} ended with {code:?}", node.id());
     let log = std::fs::read_to_string(node.log())?;
     let last = log.lines().rev().find(|line| line.contains("cannot go on"));
-    let last = last.context("its log does not say that it cannot go on")?;
+    let last = last.context("its log has no fatal error")?;
     for part in why {
         ensure!(last.contains(part), "{part:?} is missing in: {last}");
     }
     Ok(())
 }
 
-/// What is new is refused each time, and as soon as the node has heard of the others it names one that is not upgraded.
+/// Checks that the new command is always refused, and that the error eventually names the node that is not upgraded.
 pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
-    until("a refusal that names who is behind", TIMEOUT, async || {
+    until("a refusal that names the outdated node", TIMEOUT, async || {
         let Err(refused) = create_region(api, name).await else {
             return Ok(Some(Err(anyhow!("it was accepted"))));
         };
@@ -116,7 +116,7 @@ pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     .await?
 }
 
-/// Looks at all nodes all the while: no version may rise while an old node is left. True when one did.
+/// Polls all nodes. Each task returns true if the cluster version rose while an old node was left.
 pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBool>) -> JoinSet<bool> {
     let mut watching = JoinSet::new();
     for node in fleet.nodes().to_vec() {
@@ -124,7 +124,7 @@ pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBoo
         watching.spawn(async move {
             let mut rose_early = false;
             loop {
-                // The last look begins when all is over.
+                // Read the flag first, so that the last check starts after the end.
                 let is_last = is_over.load(Ordering::SeqCst);
                 let version = cluster(&node).await.map_or(0, |seen| seen.cluster_version);
                 rose_early |= version > OLD && old_left.load(Ordering::SeqCst) > 0;
@@ -138,7 +138,7 @@ pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBoo
     watching
 }
 
-/// How often the audit log says that the version rose.
+/// The number of cluster version raises in the audit log.
 pub async fn raises(api: &Api) -> Result<usize> {
     let all = TailRecordsRequest::default();
     let mut records = api.audit().tail_records(all).await?.into_inner();

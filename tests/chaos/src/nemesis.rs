@@ -18,16 +18,16 @@ use crate::workloads::registers::{LocalRead, RegisterEvent, Registers};
 
 const REGISTERS: usize = 3;
 const CLIENTS: usize = 12;
-/// How long a fault lasts: longer than an election, and shorter than a client's patience.
+/// How long a fault lasts: longer than an election, and shorter than a client's timeout.
 const HURT_MS: std::ops::Range<u64> = 300..1_800;
 const BETWEEN: Duration = Duration::from_millis(700);
-/// From the last mending to an answered write and an answered read, on a busy machine of two cores.
+/// The time allowed from healing until a write and a read succeed, on a busy machine with two cores.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
-/// Fewer answers would show little. A slow machine gets the time that it takes.
+/// The minimum number of completed operations for a meaningful run. On a slow machine the run takes longer.
 const COMPLETED_MIN: usize = 200;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What the clients of a play saw.
+/// What the clients observed during one run.
 pub struct RunHistory {
     pub seen: Vec<RegisterEvent>,
     pub glances: Vec<LocalRead>,
@@ -39,13 +39,13 @@ impl RunHistory {
         self.seen.iter().filter(|event| event.response().is_some()).count()
     }
 
-    /// Fails when no order explains what was seen, or an answer says of itself what is not so: a promise is broken.
-    /// A history that nobody can judge breaks none, and fails as well.
+    /// Fails with a `Violation` if the history is not linearizable, or a response reports a wrong revision or age. A
+    /// history that is too ambiguous to check fails with an ordinary error.
     pub fn verify(&self) -> Result<()> {
         match check::<Register>(&self.seen) {
             Verdict::Linearizable => {}
             Verdict::Not(found) => return Err(Violation(found.to_string()).into()),
-            Verdict::Undecided { key } => bail!("{key}: too much is unknown to decide"),
+            Verdict::Undecided { key } => bail!("{key}: too many outcomes are unknown to decide"),
         }
         revisions_unique_and_ordered::verify(&self.seen)
             .and_then(|()| reads_report_staleness::verify(&self.seen, &self.glances))
@@ -53,12 +53,12 @@ impl RunHistory {
     }
 }
 
-/// The registers that are played on.
+/// Creates the registers for a run.
 pub async fn registers(world: &ChaosFleet) -> Result<Registers> {
     Registers::make(&world.fleet, REGISTERS).await
 }
 
-/// Plays while the faults come one after the other.
+/// Runs the workload while the faults are injected one after another.
 pub async fn play(
     world: &mut ChaosFleet,
     registers: &mut Registers,
@@ -71,7 +71,7 @@ pub async fn play(
             let long = Duration::from_millis(world.chance.random_range(HURT_MS));
             let began = registers.elapsed();
             let is_struck = inject(world, *fault, long).await.with_context(|| format!("{fault:?}"))?;
-            let skipped = if is_struck { "" } else { ", which this world has not got" };
+            let skipped = if is_struck { "" } else { ", skipped: this fleet does not support it" };
             println!("{began:9.3?} to {:9.3?}  {fault:?}{skipped}", registers.elapsed());
             registers.meet(&world.fleet);
         }
@@ -80,7 +80,7 @@ pub async fn play(
     .await
 }
 
-/// Plays while a story is told; then everybody must serve again and come to the same.
+/// Runs the workload during `story`. Afterwards all nodes must serve again and reach the same state.
 pub async fn play_while(
     world: &mut ChaosFleet,
     registers: &mut Registers,
@@ -88,7 +88,7 @@ pub async fn play_while(
     story: impl AsyncFnOnce(&mut ChaosFleet, &Registers) -> Result<()>,
 ) -> Result<RunHistory> {
     let played = tell(world, registers, seed, story).await;
-    // Whoever was stopped for its State is missed by all the rest: that is then the cause.
+    // If a node was stopped for diverging, report that as the cause of the failure.
     played.map_err(|error| match nodes_agree::strayed(&world.fleet) {
         Some(found) => found.context(format!("{error:#}")),
         None => error,
@@ -109,7 +109,7 @@ async fn tell(
     registers.meet(&world.fleet);
     serves_again(registers).await?;
     world.fleet.wait_whole().await.context("after all was healed")?;
-    // Whoever plays now must be served by every node that there is.
+    // Keep the workload running, so that every recovered node serves some of it.
     tokio::time::sleep(BETWEEN).await;
     until("enough answers", TIMEOUT, async || Ok((registers.completed() >= COMPLETED_MIN).then_some(())))
         .await?;
@@ -121,7 +121,7 @@ async fn tell(
     Ok(RunHistory { seen: registers.end(&world.fleet).await?, glances: registers.glances() })
 }
 
-/// Nothing is hurt any more: whoever asks now is answered within seconds.
+/// Checks that a write and a read succeed within seconds after all faults have ended.
 async fn serves_again(registers: &Registers) -> Result<()> {
     let healed = registers.elapsed();
     let served =

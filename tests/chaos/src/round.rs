@@ -12,7 +12,7 @@ use crate::linearizability::history;
 use crate::mixed_version::old_with_new_spares;
 use crate::nemesis;
 
-/// Plays it. Its history is kept in this folder.
+/// Runs one round, and saves its history in this folder.
 pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     println!("seed {seed}: {faults:?}");
     let mut world = ChaosFleet::with_clocks(old_with_new_spares(), seed).await?;
@@ -23,7 +23,7 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     let mut registers = nemesis::registers(&world).await?;
     let played = nemesis::play(&mut world, &mut registers, faults, seed).await?;
     println!("seed {seed}: {} operations, {} of them answered", played.seen.len(), played.completed());
-    // Kept whatever comes of it: a history that was judged wrongly must be there to be judged again.
+    // Save it before the check, so that a disputed verdict can be checked again.
     let kept = folder.join(format!("chaos-{seed}.jsonl"));
     std::fs::create_dir_all(folder)?;
     std::fs::write(&kept, history::to_lines(&played.seen)?)?;

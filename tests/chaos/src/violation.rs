@@ -1,18 +1,18 @@
 //! The error for a violated invariant, as distinct from a run that could not finish.
 
-/// What must not be, and was seen.
+/// A violated invariant.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Violation(pub String);
 
 impl Violation {
-    /// What a judge of a history found.
+    /// Marks a checker's error as a violation.
     pub fn found(by: anyhow::Error) -> anyhow::Error {
         Violation(format!("{by:#}")).into()
     }
 }
 
-/// Whether it says that a promise was broken. Any other error shows nothing, for or against.
+/// Whether an error is a violation. Any other error only means that the run could not finish.
 pub fn is_broken(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| cause.is::<Violation>())
 }
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_is_heard_through_what_others_add_and_nothing_else_is() {
+    fn violation_is_recognized_through_added_context_and_other_errors_are_not() {
         let broken: Result<()> = Err(Violation("two copies".to_owned()).into());
         let error = broken.context("while links were slow").unwrap_err();
         assert!(is_broken(&error) && format!("{error:#}").contains("two copies"));

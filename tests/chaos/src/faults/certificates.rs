@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use reeve_local::{Fleet, ProxyMode, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// So long that every connection sees it.
+/// How long links are cut; long enough for every connection to be reset.
 const BREAK: Duration = Duration::from_millis(50);
 
 pub async fn rotate(fleet: &Fleet) -> Result<()> {
@@ -18,7 +18,7 @@ pub async fn rotate(fleet: &Fleet) -> Result<()> {
             Ok((now != before).then_some(()))
         })
         .await?;
-        // With the old one a connection could live on for days.
+        // Force new handshakes, because an existing connection could keep the old certificate for days.
         for other in fleet.nodes().iter().filter(|other| other.id() != node.id()) {
             fleet.hops().set_between(node.id(), other.id(), ProxyMode::Cut);
         }

@@ -1,6 +1,7 @@
 //! Moves nodes' wall clocks by an hour with libfaketime. The monotonic clock and timers are unaffected.
 //!
-//! A jump may be everybody's, two hours ahead, with one node an hour before or behind the others; or one node's alone.
+//! `inject` sets all clocks two hours ahead, and then moves one node's by an hour. `inject_on_one_node` moves only one
+//! node's clock.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,9 +16,9 @@ const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const LIBRARY_ARM: &str = "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1";
 const NODES_MAX: u64 = 3 + SPARES;
 pub const HOUR_S: i64 = 3_600;
-/// The library looks at its file once a second.
+/// libfaketime rereads its file once a second.
 pub const CLOCK_RELOAD_DELAY: Duration = Duration::from_millis(1_100);
-/// So long that every connection sees it.
+/// How long links are cut; long enough for every connection to be reset.
 const BREAK: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,14 +27,14 @@ pub enum Jump {
     Back,
 }
 
-/// The file in which each node finds its clock.
+/// The files from which libfaketime reads each node's clock offset.
 pub struct Clocks {
     folder: TempDir,
     library: &'static str,
 }
 
 impl Clocks {
-    /// All clocks are right.
+    /// Creates clocks without an offset.
     pub fn new() -> Result<Clocks> {
         let there = [LIBRARY, LIBRARY_ARM].into_iter().find(|path| std::path::Path::new(path).exists());
         let library =
@@ -43,7 +44,7 @@ impl Clocks {
         Ok(clocks)
     }
 
-    /// Gives each node of a fleet its clock.
+    /// Configures each node of a fleet to use its fake clock.
     pub fn plant(&self, builder: Builder) -> Builder {
         let builder = builder
             .node_env("LD_PRELOAD", self.library)
@@ -56,7 +57,7 @@ impl Clocks {
         })
     }
 
-    /// Sets a node's clock so far before the true one, or behind it.
+    /// Sets a node's offset from the real time. Positive values are ahead.
     pub fn set(&self, node: u64, seconds: i64) -> Result<()> {
         let fresh = self.file(node).with_extension("new");
         std::fs::write(&fresh, format!("{seconds:+}\n"))?;
@@ -68,8 +69,8 @@ impl Clocks {
     }
 }
 
-/// One node's clock is wrong, and everybody else's is right. All its connections are made anew meanwhile, so that every
-/// certificate is judged by it, and its own by the others. False when this world's clocks cannot be set.
+/// Moves only one node's clock. Its connections are reset meanwhile, so that certificates are verified in both
+/// directions with the wrong time. Returns false if the fleet has no fake clocks.
 pub async fn inject_on_one_node(
     world: &mut ChaosFleet,
     who: NodeRole,
@@ -91,24 +92,24 @@ pub async fn inject_on_one_node(
     clocks_right(world)?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
-    ensure!(world.fleet.node(id)?.is_running(), "node {id} has ended");
+    ensure!(world.fleet.node(id)?.is_running(), "node {id} has exited");
     Ok(true)
 }
 
-/// All clocks are right again, as soon as the library looks.
+/// Resets all clocks. It takes effect within `CLOCK_RELOAD_DELAY`.
 pub fn clocks_right(world: &ChaosFleet) -> Result<()> {
-    let clocks = world.clocks.as_ref().context("its clocks are gone")?;
+    let clocks = world.clocks.as_ref().context("the fleet has no fake clocks")?;
     world.others(0).iter().try_for_each(|id| clocks.set(*id, 0))
 }
 
-/// Whoever had a connection with this node dials anew.
+/// Resets all connections to and from this node.
 pub async fn break_connections(world: &ChaosFleet, id: u64) {
     world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Cut);
     tokio::time::sleep(BREAK).await;
     world.fleet.hops().heal();
 }
 
-/// False when this world's clocks cannot be set.
+/// Moves all clocks ahead, and one node's by a further hour either way. Returns false without fake clocks.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
     let Some(clocks) = &world.clocks else {
         return Ok(false);
@@ -117,7 +118,7 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Dur
     ids.iter().try_for_each(|id| clocks.set(*id, 2 * HOUR_S))?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     let id = world.id(who).await?;
-    let clocks = world.clocks.as_ref().context("its clocks are gone")?;
+    let clocks = world.clocks.as_ref().context("the fleet has no fake clocks")?;
     let hours = match jump {
         Jump::Ahead => 3,
         Jump::Back => 1,
@@ -126,6 +127,6 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Dur
     tokio::time::sleep(CLOCK_RELOAD_DELAY + long).await;
     ids.iter().try_for_each(|id| clocks.set(*id, 0))?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
-    ensure!(world.fleet.node(id)?.is_running(), "node {id} has ended");
+    ensure!(world.fleet.node(id)?.is_running(), "node {id} has exited");
     Ok(true)
 }

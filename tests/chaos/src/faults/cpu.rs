@@ -4,7 +4,7 @@ use std::process::{Child, Command};
 
 use anyhow::Result;
 
-/// Each loop ends with this process, should that be killed.
+/// A busy loop that also ends if this process is killed.
 const SPIN: &str = r#"while kill -0 "$0"; do :; done"#;
 
 /// Busy processes, until this value is dropped.
@@ -26,7 +26,7 @@ impl CpuLoad {
 impl Drop for CpuLoad {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // Either fails only if it has already ended.
+            // Both calls fail only if the child has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }

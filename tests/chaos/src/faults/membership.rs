@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// Adds a node, and removes one when that has a vote. False when no further node was planned for.
+/// Adds a node, and removes another once the new one is a voter. Returns false if no spare node is left.
 pub async fn replace(world: &mut ChaosFleet, who: NodeRole) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);

@@ -1,6 +1,6 @@
 //! The faults that can be injected into a fleet, one per file, each with its recovery.
 //!
-//! A scenario calls the faults that it needs. `strike` injects any of them for a while, for runs that pick at random.
+//! A scenario calls the faults that it needs. `inject` applies any of them for a while, for runs that pick at random.
 
 pub mod certificates;
 pub mod clock;
@@ -18,28 +18,28 @@ use anyhow::Result;
 use crate::chaos_fleet::ChaosFleet;
 use crate::chaos_fleet::NodeRole::{self, Follower, Leader};
 
-/// One fault of a registry. Each is mended before `strike` returns.
+/// A fault of the registry. `inject` ends it before returning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill(node::kill::KillTarget),
-    /// Everybody, and whoever led comes back with the one that knows the least.
+    /// Kills all nodes, and restarts the old leader together with the most outdated follower first.
     RiseWithoutWitness,
     Pause(NodeRole),
-    /// From the other nodes, both ways; clients still reach it.
+    /// Cuts a node off from the other nodes in both directions. Clients still reach it.
     Cut(NodeRole),
-    /// From everybody.
+    /// Cuts a node off from the other nodes and from clients.
     Isolate(NodeRole),
     HearsNobody(NodeRole),
     ReachesNobody(NodeRole),
     Bridge,
     Flap(NodeRole),
     SlowEverybody,
-    /// Half a second each way between every agent and the registry.
+    /// Adds half a second of delay each way between every agent and the registry.
     DistantAgents,
     StutterEverybody,
-    /// Some packets of every link, by the kernel.
+    /// Makes the kernel drop some packets on every link.
     LosePackets,
-    /// Every packet to a node and from it, and the node with them.
+    /// Kills a node and drops every packet to and from it.
     LoseHost(NodeRole),
     HalfOpen(NodeRole),
     Freeze(NodeRole),
@@ -49,20 +49,20 @@ pub enum Fault {
     SlowDisks,
     NoHandles(NodeRole),
     Clock(NodeRole, clock::Jump),
-    /// One node's clock is wrong, and everybody else's is right.
+    /// Only one node's clock is wrong.
     ClockAlone(NodeRole, clock::Jump),
-    /// A node gets a tenth of the time that it wants.
+    /// Lets a node run for only a tenth of the time.
     Slow(NodeRole),
     Replace(NodeRole),
     RollingRestart,
     RotateCertificates,
-    /// In a file of a node that does not run. It goes on, or comes back as a new one.
+    /// Flips a bit in a stopped node's file. The node then recovers, or rejoins under a new id.
     FlipBit,
     /// One node after the other restarts as the next release.
     Upgrade,
 }
 
-/// What keeps its promises on any fleet; the others need clocks, disks, root or much time.
+/// The faults that work on any fleet. The others need fake clocks, small disks, root or much time.
 pub const PLAIN: [Fault; 16] = [
     Fault::Kill(node::kill::KillTarget::Leader),
     Fault::Kill(node::kill::KillTarget::Follower),
@@ -82,7 +82,7 @@ pub const PLAIN: [Fault; 16] = [
     Fault::Freeze(Follower),
 ];
 
-/// The rest, for a world that has what they need.
+/// The remaining faults, for a fleet that has what they need.
 pub const FURTHER: [Fault; 33] = [
     Fault::Slow(Leader),
     Fault::Slow(Follower),
@@ -119,7 +119,7 @@ pub const FURTHER: [Fault; 33] = [
     Fault::SlowDisks,
 ];
 
-/// Does it for so long, or for as long as it takes. False when this world lacks what it needs.
+/// Injects a fault for `long`, or for as long as it takes. Returns false if the fleet lacks what the fault needs.
 pub async fn inject(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Result<bool> {
     match fault {
         Fault::Kill(crowd) => node::kill::inject(world, crowd, long).await?,

@@ -5,9 +5,9 @@ use reeve_local::Fleet;
 
 use crate::mixed_version::{NEW, change, cluster, raised};
 
-/// False when that has been done already.
+/// Returns false if the fleet was already upgraded.
 pub async fn rolling(fleet: &Fleet) -> Result<bool> {
-    // Nobody upgrades a cluster that lacks a node.
+    // An operator would upgrade only a cluster whose nodes are all healthy.
     fleet.wait_whole().await?;
     if cluster(fleet.leader().await?).await?.cluster_version == NEW {
         return Ok(false);

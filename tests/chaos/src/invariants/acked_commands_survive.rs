@@ -15,7 +15,7 @@ use crate::history::{History, TenantAction};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What each node says, and a hash of all it knows.
+/// Each node's tenants and state hash.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub nodes: Vec<NodeView>,
@@ -23,7 +23,7 @@ pub struct Observation {
 
 #[derive(Clone, Debug)]
 pub struct NodeView {
-    /// Tenant ids and states by slug; more than one would be one too many.
+    /// Tenant ids and states by slug. More than one entry for a slug is a violation.
     pub tenants: BTreeMap<String, Vec<(String, State)>>,
     pub operations: Vec<String>,
     pub state_hash: String,
@@ -50,7 +50,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
     ("one node knows something else", |seen| seen.nodes[1].state_hash.push('0')),
 ];
 
-/// Asks every node for everything, each at the freshest level.
+/// Reads everything from every node with linearizable reads.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let hashes = agreed(fleet).await?;
     let mut nodes = Vec::new();
@@ -83,20 +83,20 @@ fn verify_view(history: &History, view: &NodeView) -> Result<()> {
         let wish = history.last_wish(&call.slug);
         match (wish, found) {
             (Some(TenantAction::Delete), []) => {}
-            (Some(TenantAction::Delete), _) => bail!("{} was deleted and is there", call.slug),
-            (_, []) => bail!("{} was acknowledged and is gone", call.slug),
+            (Some(TenantAction::Delete), _) => bail!("{} was deleted but still exists", call.slug),
+            (_, []) => bail!("{} was acknowledged but is missing", call.slug),
             (_, [(id, state)]) => {
                 ensure!(id == tenant, "{} is {id} and was acknowledged as {tenant}", call.slug);
                 let is_suspended = *state == State::Suspended;
                 ensure!(is_suspended == (wish == Some(TenantAction::Suspend)), "{} is {state:?}", call.slug);
             }
-            (_, many) => bail!("{} is there {} times", call.slug, many.len()),
+            (_, many) => bail!("{} exists {} times", call.slug, many.len()),
         }
     }
     Ok(())
 }
 
-/// The state's hash on every node, taken at one and the same revision.
+/// Every node's state hash, all taken at the same revision.
 async fn agreed(fleet: &Fleet) -> Result<Vec<String>> {
     until("all nodes at one revision", TIMEOUT, async || {
         let mut views = Vec::new();
@@ -157,7 +157,7 @@ mod tests {
     use crate::history::{Call, Outcome};
 
     #[test]
-    fn an_honest_registry_passes_and_every_mutant_is_noticed() {
+    fn correct_observation_passes_and_every_mutant_is_detected() {
         let (tenant, operation) = ("t_0123456789ab".to_owned(), "op_0123456789abcdef".to_owned());
         let view = NodeView {
             tenants: [("a".to_owned(), vec![(tenant.clone(), State::Active)])].into(),

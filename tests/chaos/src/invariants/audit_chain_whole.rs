@@ -67,7 +67,7 @@ fn longest(seen: &mut Observation) -> Option<&mut Vec<Record>> {
     seen.nodes.first_mut()?.values_mut().max_by_key(|records| records.len())
 }
 
-/// Until every node serves the same whole chains: what one of them lost is fetched from the others.
+/// Waits until every node serves the same intact chains. A node fetches records that it lost from the others.
 pub async fn hold(fleet: &Fleet) -> Result<()> {
     until("the same audit log on every node", TIMEOUT, async || {
         verify(&History::default(), &observe(fleet).await?)?;
@@ -76,7 +76,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
     .await
 }
 
-/// Learns the heads, then reads everything up to them from every node.
+/// Reads the chain heads, and then all records up to them from every node.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let listed = fleet.api().audit().list_shards(ListShardsRequest::default()).await?.into_inner().shards;
     let mut heads = BTreeMap::new();
@@ -96,7 +96,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     Ok(Observation { heads, nodes })
 }
 
-/// Follows the shard as far as it was when its head was learnt.
+/// Reads a shard's records up to `last`, the head that was read earlier.
 async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
     let limit = u32::try_from(last)?;
     let request = TailRecordsRequest {

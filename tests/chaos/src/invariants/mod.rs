@@ -16,10 +16,10 @@ use anyhow::{Result, ensure};
 
 use crate::history::History;
 
-/// A way to break what a promise reads: its name, and the damage.
+/// A named corruption of an invariant's input.
 pub type Mutant<T> = (&'static str, fn(&mut T));
 
-/// A promise must hold for what was seen, and break for each mutant of it.
+/// Checks that an invariant holds for the observation, and fails for each mutant of it.
 pub fn hold<T: Clone>(
     promise: &str,
     history: &History,

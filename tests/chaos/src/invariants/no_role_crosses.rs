@@ -1,4 +1,4 @@
-//! No role or connection of one tenant ever reaches a byte of another.
+//! No tenant's role or connection can access another tenant's data.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use crate::history::{History, TenantAction};
 use crate::workloads::tenant_lifecycle::domain;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Tenants that try each other's doors; all of them would be a square of connections.
+/// The number of tenants that try each other's databases. The number of connections grows with its square.
 const TENANTS_MAX: usize = 6;
-/// What a refusal at the door is called.
+/// The SQLSTATE of a login that `pg_hba.conf` rejects.
 const REFUSED: &str = "28000";
 
-/// Every try to cross, and every right that would allow one.
+/// Every cross-tenant login attempt, and every privilege that would allow access.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub tries: Vec<LoginAttempt>,
-    /// Rows in a tenant's database that carry another's mark.
+    /// The number of rows that are in one tenant's database but were written by another.
     pub strangers: i64,
-    /// Grants and memberships between tenants, as PostgreSQL's own catalogues tell them.
+    /// Grants and memberships between tenants, according to PostgreSQL's catalogs.
     pub rights: Vec<String>,
 }
 
-/// A connection with one tenant's password to a database: an SQLSTATE, or empty when it was let in.
+/// A login with one tenant's password to a database. `code` is the SQLSTATE, or empty on success.
 #[derive(Clone, Debug)]
 pub struct LoginAttempt {
     pub from: String,
@@ -43,7 +43,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             tried.code.clear();
         }
     }),
-    ("a tenant is locked out of its own database, so that nothing was tried", |seen| {
+    ("a tenant cannot log in to its own database, so the test proves nothing", |seen| {
         if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from == tried.to) {
             tried.code = REFUSED.to_owned();
         }
@@ -54,11 +54,11 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
         }
     }),
     ("a row of one tenant is in another's database", |seen| seen.strangers += 1),
-    ("a role was granted across", |seen| seen.rights.push("t_a may connect to t_b".to_owned())),
-    ("nobody tried", |seen| seen.tries.clear()),
+    ("a role was granted across tenants", |seen| seen.rights.push("t_a may connect to t_b".to_owned())),
+    ("no login was attempted", |seen| seen.tries.clear()),
 ];
 
-/// Lets every tenant try every other's door.
+/// Tries every tenant's login on every tenant's database.
 pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     let service = fleet.service_client(&format!("crossing-{:08x}", rand::random::<u32>()), &[]).await?;
     let mut slugs: Vec<&str> = history.acked().map(|(call, ..)| call.slug.as_str()).collect();
@@ -109,7 +109,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     Ok(Observation { tries, strangers, rights })
 }
 
-/// Memberships and connect rights that lead from one tenant to another, and rights of everybody.
+/// Finds role memberships across tenants, and logins that may connect to another database, including through PUBLIC.
 const RIGHTS: &str = "
     SELECT member.rolname || ' is a member of ' || granted.rolname
     FROM pg_auth_members m JOIN pg_roles member ON member.oid = m.member JOIN pg_roles granted ON granted.oid = m.roleid
@@ -120,7 +120,7 @@ const RIGHTS: &str = "
     WHERE r.rolname ~ '^t_' AND r.rolcanlogin AND substr(r.rolname, 1, 14) <> d.datname
       AND d.datallowconn AND has_database_privilege(r.rolname, d.datname, 'CONNECT')";
 
-/// Dials another's database at its own address with one's own role and password.
+/// Connects to the database of `other` with the role and password of `own`.
 async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Resolution) -> Result<String> {
     let host = other.write().context("an active tenant without an address")?;
     let options = PgConnectOptions::new_without_pgpass()
@@ -138,18 +138,18 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
             Ok(String::new())
         }
         Err(sqlx::Error::Database(refusal)) => Ok(refusal.code().unwrap_or_default().into_owned()),
-        Err(error) => Err(error).context("a door that neither opens nor refuses"),
+        Err(error) => Err(error).context("the login neither succeeded nor was rejected"),
     }
 }
 
 pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
-    ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "nobody tried to cross");
+    ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "no cross-tenant login was attempted");
     for tried in &seen.tries {
-        // In another region's instance the role does not even exist, and the wall says the same.
+        // On another region's instance the role does not exist, but `pg_hba.conf` gives the same error.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
         ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);
     }
-    ensure!(seen.strangers == 0, "{} rows stand in another's database", seen.strangers);
+    ensure!(seen.strangers == 0, "{} rows are in another tenant's database", seen.strangers);
     ensure!(seen.rights.is_empty(), "rights between tenants: {:?}", seen.rights);
     Ok(())
 }
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn honest_walls_pass_and_every_mutant_is_noticed() {
+    fn isolated_tenants_pass_and_every_mutant_is_detected() {
         let tried = |from: &str, to: &str, code: &str| LoginAttempt {
             from: from.into(),
             to: to.into(),

@@ -9,7 +9,7 @@ use reeve_local::{Fleet, until};
 use crate::violation::Violation;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// What a node finds in its folder that was stopped because its State was not the others'.
+/// The file in the folder of a node that was stopped because its state diverged.
 const CONDEMNED: &str = "diverged.json";
 
 pub async fn hold(fleet: &Fleet) -> Result<()> {
@@ -34,7 +34,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
     .await?
 }
 
-/// Whether the nodes' own comparison has stopped one of them.
+/// An error if the nodes' own state comparison has stopped one of them.
 pub fn strayed(fleet: &Fleet) -> Option<anyhow::Error> {
     let condemned = |id: u64| Violation(format!("node {id} was stopped: its State was not the others'"));
     let mut nodes = fleet.nodes().iter();

@@ -64,6 +64,6 @@ mod tests {
         assert_eq!(verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]), Ok(()), "a late response");
         assert_eq!(verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]), Err(true));
         assert_eq!(verdict(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));
-        assert_eq!(verdict(&[]), Err(false), "nothing was shown");
+        assert_eq!(verdict(&[]), Err(false), "there are no samples");
     }
 }

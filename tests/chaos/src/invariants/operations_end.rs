@@ -13,11 +13,11 @@ use crate::history::History;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Operations, and what PostgreSQL holds beside what the registry knows.
+/// The operations, the registry's tenants, and the tenants' objects in PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub operations: Vec<OperationStatus>,
-    /// Tenants on the roll.
+    /// The tenants in the registry.
     pub tenants: BTreeSet<String>,
     /// Databases and roles in PostgreSQL, by the tenant they belong to.
     pub things: BTreeSet<String>,
@@ -48,7 +48,7 @@ fn set_last(seen: &mut Observation, state: State) {
     }
 }
 
-/// Waits until nothing runs any more, then looks.
+/// Waits until no operation is running, and then observes.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let operations = until("all operations to end", TIMEOUT, async || {
         let request = ListOperationsRequest { page_size: 1000, ..Default::default() };
@@ -75,7 +75,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     })
 }
 
-/// Everything in an instance that is named after a tenant.
+/// Lists the tenant ids that have a database or a role in an instance.
 const THINGS: &str = "SELECT DISTINCT substr(name, 1, 14) FROM (
     SELECT datname::text AS name FROM pg_database UNION ALL SELECT rolname::text FROM pg_roles
 ) AS named WHERE name ~ '^t_[0-9a-f]{12}'";
@@ -93,9 +93,9 @@ pub fn verify(history: &History, seen: &Observation) -> Result<()> {
         ensure!(ended.state != State::Running && ended.state != State::Undoing && says_why, "{ended:?}");
     }
     let orphans: Vec<_> = seen.things.difference(&seen.tenants).collect();
-    ensure!(orphans.is_empty(), "PostgreSQL holds {orphans:?}, and the roll does not");
+    ensure!(orphans.is_empty(), "PostgreSQL has objects of {orphans:?}, which are not in the registry");
     let missing: Vec<_> = seen.tenants.difference(&seen.things).collect();
-    ensure!(missing.is_empty(), "the roll names {missing:?}, and PostgreSQL has nothing of them");
+    ensure!(missing.is_empty(), "the registry has {missing:?}, which have no objects in PostgreSQL");
     Ok(())
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use crate::history::{Call, Outcome, TenantAction};
 
     #[test]
-    fn an_honest_end_passes_and_every_mutant_is_noticed() {
+    fn clean_end_passes_and_every_mutant_is_detected() {
         let (tenant, operation) = ("t_0123456789ab".to_owned(), "op_0123456789abcdef".to_owned());
         let seen = Observation {
             operations: vec![OperationStatus {

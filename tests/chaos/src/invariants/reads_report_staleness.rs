@@ -9,7 +9,7 @@ use crate::workloads::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
     let mut acked: Vec<(u64, u64)> = seen.iter().filter_map(acked_write).collect();
     acked.sort_unstable();
-    // The largest revision that anybody knew of by then.
+    // Replace each revision with the largest one acknowledged up to that time.
     let mut largest = 0;
     for (_, revision) in &mut acked {
         largest = largest.max(*revision);
@@ -17,19 +17,19 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
     }
     for glance in glances {
         let Some(age_ns) = glance.age_ns else {
-            ensure!(glance.is_flagged, "an unknown age is no answer within bounds: {glance:?}");
+            ensure!(glance.is_flagged, "a read of unknown age is not flagged: {glance:?}");
             continue;
         };
-        // The node speaks of a moment after it was asked, less the age.
+        // The response must be at least as recent as the request's time minus the reported age.
         let speaks_of = glance.asked_ns.saturating_sub(age_ns);
         let known = acked.partition_point(|(at, _)| *at < speaks_of);
         let least = known.checked_sub(1).map_or(0, |last| acked[last].1);
         ensure!(
             glance.revision >= least,
-            "revision {least} had been told before the moment that this speaks of: {glance:?}"
+            "revision {least} was acknowledged before the time that this read claims: {glance:?}"
         );
         let is_within = u128::from(age_ns) <= GLANCE_MAX.as_nanos();
-        ensure!(is_within || glance.is_flagged, "it is older than asked for: {glance:?}");
+        ensure!(is_within || glance.is_flagged, "a read that is too old is not flagged: {glance:?}");
     }
     Ok(())
 }
@@ -50,7 +50,7 @@ mod tests {
     use crate::linearizability::register::Op;
 
     #[test]
-    fn a_view_that_is_older_than_it_says_is_noticed() {
+    fn read_that_is_older_than_it_reports_is_detected() {
         let response = OpResult::Done { revision: 7 };
         let seen = [RegisterEvent {
             client: 1,
@@ -68,7 +68,7 @@ mod tests {
         };
         verify(&seen, &[glance(Some(0), 7, false), glance(Some(950), 3, false)]).unwrap();
         verify(&seen, &[glance(None, 3, true)]).unwrap();
-        assert!(verify(&seen, &[glance(Some(800), 6, false)]).is_err(), "older than it says");
+        assert!(verify(&seen, &[glance(Some(800), 6, false)]).is_err(), "older than it reports");
         assert!(verify(&seen, &[glance(None, 7, false)]).is_err(), "unknown, and not flagged");
         let old = GLANCE_MAX.as_nanos() as u64 + 1;
         assert!(verify(&seen, &[glance(Some(old), 7, false)]).is_err(), "too old, and not flagged");

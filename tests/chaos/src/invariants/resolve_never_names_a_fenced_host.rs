@@ -5,20 +5,20 @@ use anyhow::{Result, ensure};
 use super::Mutant;
 use crate::history::{Fence, History, Level, ResolveRecord};
 
-/// What is read is the history itself.
+/// This invariant's input is the history itself.
 pub const MUTANTS: &[Mutant<History>] = &[
     ("an answer at the fence's own revision names the host", |history| {
         if let Some(fence) = history.fences.first().cloned() {
             plant(history, Level::Stale, 0, fence.raised_at_revision, &fence);
         }
     }),
-    ("a linearizable answer from before the fence came after it", |history| {
+    ("a linearizable resolve after the fence returns data from before it", |history| {
         if let Some(fence) = history.fences.first().cloned() {
             let before = fence.raised_at_revision.saturating_sub(1);
             plant(history, Level::Linearizable, fence.raised + 1, before, &fence);
         }
     }),
-    ("nobody asked while a fence was up", |history| {
+    ("no resolve ran during a fence", |history| {
         history.answers.retain(|answer| !answer.hosts.is_empty());
     }),
 ];
@@ -45,14 +45,20 @@ pub fn verify(history: &History) -> Result<()> {
             let (from, to) = (fence.raised_at_revision, fence.lowered_at_revision);
             let includes = answer.revision.is_some_and(|revision| is_within(revision, from, to));
             silent += usize::from(answer.hosts.is_empty());
-            ensure!(!includes || answer.hosts.is_empty(), "its own revision includes the fence: {answer:?}");
-            // Between the fence's acknowledgement and the wish to lower it, from first to last.
+            ensure!(
+                !includes || answer.hosts.is_empty(),
+                "a response at a fenced revision has a host: {answer:?}"
+            );
+            // The whole call lies between the fence's acknowledgement and the request to remove it.
             let came_after =
                 answer.requested_at > fence.raised && fence.lowered.is_none_or(|to| answer.answered < to);
             let must_know = answer.level == Level::Linearizable && came_after;
-            ensure!(!must_know || answer.hosts.is_empty(), "asked after the fence: {answer:?}");
+            ensure!(
+                !must_know || answer.hosts.is_empty(),
+                "a linearizable resolve during a fence has a host: {answer:?}"
+            );
         }
-        ensure!(silent > 0, "nobody asked behind the fence of {}", fence.group);
+        ensure!(silent > 0, "no resolve observed the fence of {}", fence.group);
     }
     ensure!(!history.fences.is_empty(), "nothing was fenced");
     Ok(())
@@ -66,7 +72,7 @@ fn is_within(at: u64, from: u64, to: Option<u64>) -> bool {
 mod tests {
     use super::*;
 
-    /// Asked before, behind and after one fence, by nodes that are late to different degrees.
+    /// Resolves before, during and after one fence, on nodes with different lags.
     fn honest() -> History {
         let answer = |level, requested_at, revision, hosts: &[&str]| ResolveRecord {
             node: 1,
@@ -80,11 +86,11 @@ mod tests {
         History {
             answers: vec![
                 answer(Level::Linearizable, 1, 9, &["a"]),
-                // Late, and honest about it.
+                // A stale read from before the fence, with a matching revision.
                 answer(Level::Stale, 4, 9, &["a"]),
                 answer(Level::Stale, 5, 10, &[]),
                 answer(Level::Linearizable, 5, 10, &[]),
-                // Asked before the fence was lowered and answered after: either is right.
+                // This call overlaps the fence's removal, so either response is valid.
                 answer(Level::Linearizable, 6, 12, &["a"]),
                 answer(Level::Linearizable, 9, 12, &["a"]),
             ],
@@ -100,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn honest_answers_pass_and_every_mutant_is_noticed() {
+    fn valid_history_passes_and_every_mutant_is_detected() {
         let history = honest();
         super::super::hold("fence", &history, &history, |_, seen| verify(seen), MUTANTS).unwrap();
     }

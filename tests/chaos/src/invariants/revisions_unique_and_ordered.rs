@@ -15,7 +15,7 @@ struct Change<'a> {
     revision: u64,
 }
 
-/// Over all registers together, which a search by key does not see.
+/// Checks all registers together, which the per-key linearizability check cannot do.
 pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
     let mut changes: Vec<Change> = seen.iter().filter_map(change).collect();
     let mut by_revision: BTreeMap<u64, &RegisterEvent> = BTreeMap::new();
@@ -28,7 +28,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
             change.seen
         );
     }
-    // In the order of asking, what had been told by then is the least that may come.
+    // Each change must have a larger revision than all that were acknowledged before it was requested.
     let mut acked: Vec<(u64, u64)> = changes.iter().map(|c| (c.acked_ns, c.revision)).collect();
     acked.sort_unstable();
     changes.sort_by_key(|change| change.asked_ns);
@@ -39,14 +39,14 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
         }
         ensure!(
             change.revision > least,
-            "revision {least} was told before this was asked: {:?}",
+            "revision {least} was acknowledged before this was requested: {:?}",
             change.seen
         );
     }
     Ok(())
 }
 
-/// A change that was asked for by a client and acknowledged; what was there at the beginning is nobody's.
+/// The event as an acknowledged change by a client. The registers' initial values do not count.
 fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
     match &seen.answer {
         Completion::Known { said: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_comes_twice_or_too_late_is_noticed() {
+    fn duplicate_or_decreasing_revision_is_detected() {
         let honest = [write("a", 0, 10, 1), write("b", 1, 9, 2), write("a", 11, 12, 3)];
         verify(&honest).unwrap();
         let twice = [write("a", 0, 10, 1), write("b", 11, 12, 1)];

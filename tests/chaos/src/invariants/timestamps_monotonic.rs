@@ -5,7 +5,7 @@ use reeve_domain::audit::Verifier;
 
 use super::audit_chain_whole::Observation;
 
-/// Gives back the last stamp, in milliseconds since 1970.
+/// Returns the newest timestamp, in milliseconds since the Unix epoch.
 pub fn verify(seen: &Observation) -> Result<u64> {
     let mut newest = 0;
     for shards in &seen.nodes {
@@ -24,5 +24,5 @@ pub fn verify(seen: &Observation) -> Result<u64> {
             newest = newest.max(last);
         }
     }
-    (newest > 0).then_some(newest).context("nobody wrote anything down")
+    (newest > 0).then_some(newest).context("there are no audit records")
 }

@@ -2,7 +2,7 @@
 
 use super::{Completion, EventOf, Model};
 
-/// Whether some order explains the answers of one key.
+/// Whether some order of one key's operations explains their responses.
 pub fn is_linearizable<M: Model>(events: &[EventOf<M>]) -> bool {
     let open: Vec<_> = events.iter().filter(|event| !matches!(event.answer, Completion::Failed)).collect();
     some_order::<M>(&M::State::default(), &open)
@@ -14,7 +14,7 @@ fn some_order<M: Model>(state: &M::State, open: &[&EventOf<M>]) -> bool {
     }
     (0..open.len()).any(|at| {
         let next = open[at];
-        // Nobody may come after one that was asked when it was already over.
+        // An operation can be next only if no remaining one ended before it began.
         let is_first = open.iter().all(|other| other.over_ns() >= next.asked_ns);
         let Some(after) = M::step(state, &next.op, next.response()).filter(|_| is_first) else {
             return false;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One operation of one client. Times are of one clock that only goes forward.
+/// One operation of one client. All times are from one monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event<Op, Said> {
     pub client: usize,
@@ -12,16 +12,16 @@ pub struct Event<Op, Said> {
     pub answer: Completion<Said>,
 }
 
-/// How it ended for the client.
+/// The operation's outcome, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Completion<Said> {
     Known {
         said: Said,
         at_ns: u64,
     },
-    /// Nobody knows: it may have been done at any time since, or never.
+    /// It may have taken effect at any time after it began, or never.
     Unknown,
-    /// It was certainly not done.
+    /// It certainly had no effect.
     Failed,
 }
 
@@ -33,7 +33,7 @@ impl<Op, Said> Event<Op, Said> {
         }
     }
 
-    /// When it was over at the latest.
+    /// The latest time at which it can have taken effect.
     pub fn over_ns(&self) -> u64 {
         match self.answer {
             Completion::Known { at_ns, .. } => at_ns,
@@ -42,7 +42,7 @@ impl<Op, Said> Event<Op, Said> {
     }
 }
 
-/// One event a line, to be kept and judged again later.
+/// Serializes one event per line, so that a history can be checked again later.
 pub fn to_lines<Op: Serialize, Said: Serialize>(events: &[Event<Op, Said>]) -> serde_json::Result<String> {
     let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
     Ok(lines.join("\n"))

@@ -18,16 +18,16 @@ use std::hash::Hash;
 pub use history::{Completion, Event};
 pub use wgl::{Verdict, check};
 
-/// What one key does when operations come one after the other.
+/// The sequential specification of one key.
 pub trait Model {
     type State: Clone + Debug + Default + Eq + Hash;
     type Op: Clone + Debug;
     type Said: Clone + Debug;
 
-    /// The state after an operation that was answered so; none when it cannot be answered so in this state. An
-    /// operation that nobody heard of again is given without an answer, and has been done.
+    /// The state after an operation with this response; `None` if the response is impossible in this state. An
+    /// operation with an unknown outcome is passed without a response, and is treated as applied.
     fn step(state: &Self::State, op: &Self::Op, response: Option<&Self::Said>) -> Option<Self::State>;
 }
 
-/// An event of this model's.
+/// An event of this model.
 pub type EventOf<M> = Event<<M as Model>::Op, <M as Model>::Said>;

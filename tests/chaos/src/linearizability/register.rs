@@ -6,13 +6,13 @@ use super::Model;
 
 pub struct Register;
 
-/// A value, and where it changed last.
+/// A value, and the revision of its last change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RegisterState {
     value: String,
-    /// None after a change that nobody was told the revision of.
+    /// `None` after a change whose revision no client received.
     changed: Option<u64>,
-    /// No change since was at this revision or before.
+    /// A lower bound: every later change has a larger revision.
     after: u64,
 }
 
@@ -36,12 +36,12 @@ pub enum OpResult {
     Done {
         revision: u64,
     },
-    /// It had changed since.
+    /// The compare-and-set failed, because the register had changed.
     Stale,
 }
 
 impl RegisterState {
-    /// What a read would have said had it changed last at this revision.
+    /// The result of a read if the last change was at this revision.
     fn read_at(&self, changed: u64) -> OpResult {
         OpResult::Value { value: self.value.clone(), changed }
     }

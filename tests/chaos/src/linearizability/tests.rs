@@ -34,31 +34,37 @@ fn holds(events: &[RegisterEvent]) -> bool {
 }
 
 #[test]
-fn the_classic_cases_are_told_apart() {
+fn classic_cases_are_classified_correctly() {
     let w1 = write(1, "a", 0, 5, 10);
     assert!(holds(&[w1.clone(), read(2, "a", 5, 11, 12)]));
     assert!(holds(&[w1.clone(), write(2, "b", 5, 6, 20), read(3, "b", 6, 12, 30)]));
     let stale = [w1.clone(), write(1, "b", 11, 6, 12), read(2, "a", 5, 13, 14)];
     assert!(!holds(&stale), "a stale read");
     let lost = [w1.clone(), write(2, "b", 11, 6, 12), read(1, "a", 5, 13, 14), read(2, "b", 6, 15, 16)];
-    assert!(!holds(&lost), "a lost update that comes back");
+    assert!(!holds(&lost), "an update disappears and returns");
     let back = [w1.clone(), write(2, "b", 11, 6, 40), read(3, "b", 6, 12, 13), read(4, "a", 5, 14, 15)];
-    assert!(!holds(&back), "reads of two clients that go back");
-    assert!(!holds(&[w1.clone(), write(2, "b", 11, 5, 12)]), "a revision that is used again");
-    assert!(!holds(&[w1.clone(), read(2, "a", 4, 11, 12)]), "a change that nobody made there");
+    assert!(!holds(&back), "a later read returns an older value");
+    assert!(!holds(&[w1.clone(), write(2, "b", 11, 5, 12)]), "a revision is reused");
+    assert!(
+        !holds(&[w1.clone(), read(2, "a", 4, 11, 12)]),
+        "a read returns a revision that was never written"
+    );
 
     let never = unheard(2, Op::Write("b".into()), 11);
     assert!(
         holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21), read(3, "b", 9, 22, 23)]),
-        "it came late"
+        "a write with an unknown outcome is applied late"
     );
-    assert!(holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21)]), "it never came");
+    assert!(
+        holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21)]),
+        "a write with an unknown outcome is never applied"
+    );
     assert!(
         !holds(&[w1.clone(), never, read(3, "b", 9, 20, 21), read(3, "a", 5, 22, 23)]),
-        "it went away again"
+        "an applied write disappears"
     );
     let failed = Event { answer: Completion::Failed, ..unheard(2, Op::Write("b".into()), 11) };
-    assert!(!holds(&[w1.clone(), failed, read(3, "b", 9, 20, 21)]), "what was not done is read");
+    assert!(!holds(&[w1.clone(), failed, read(3, "b", 9, 20, 21)]), "a failed write is read");
 
     let set = |changed, started, response, at| {
         event(3, Op::CompareAndSet { changed, value: "c".into() }, started, response, at)
@@ -67,12 +73,12 @@ fn the_classic_cases_are_told_apart() {
     assert!(holds(&[w1.clone(), set(4, 11, OpResult::Stale, 12), read(1, "a", 5, 13, 14)]));
     assert!(
         !holds(&[w1.clone(), set(4, 11, OpResult::Done { revision: 6 }, 12)]),
-        "set over a change that it did not know"
+        "a compare-and-set succeeds with the wrong revision"
     );
     assert!(!holds(&[w1.clone(), set(5, 11, OpResult::Stale, 12)]), "refused although nothing had changed");
 }
 
-/// Clients on a store that does one thing at a time; one answer in so many is not heard.
+/// Generates a linearizable history. One response in `unheard_in` is lost.
 fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) -> Vec<RegisterEvent> {
     let mut events = Vec::new();
     let (mut value, mut changed, mut revision) = (String::new(), 0, 0);
@@ -81,7 +87,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
     for number in 0..ops {
         let client = (0..clients).min_by_key(|client| (free[*client], *client)).unwrap();
         let asked_ns = free[client] + chance.random_range(1..20);
-        // The moment at which it is done lies between question and answer, and behind all those before it.
+        // The operation takes effect between its call and its response, and after all earlier ones.
         done_ns = asked_ns.max(done_ns + 1) + chance.random_range(0..5);
         let at_ns = done_ns + chance.random_range(0..30);
         free[client] = at_ns;
@@ -100,7 +106,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
                     revision += 1;
                     (op, OpResult::Done { revision }, Some(new))
                 } else if expected == changed {
-                    // Before the first change everything is unknown.
+                    // Before the first write there is no revision to compare with, so read instead.
                     (Op::Read, OpResult::Value { value: value.clone(), changed }, None)
                 } else {
                     (op, OpResult::Stale, None)
@@ -119,7 +125,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
     events
 }
 
-/// One thing about it is changed: a time, or an answer.
+/// Corrupts one time or one response of a history.
 fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
     let responses: Vec<OpResult> = events.iter().filter_map(|event| event.response().cloned()).collect();
     let at = chance.random_range(0..events.len());
@@ -147,7 +153,7 @@ fn both_checkers_agree_on_thousands_of_small_histories() {
         let mut chance = StdRng::seed_from_u64(seed);
         let mut events = truthful(&mut chance, 6, 3, 10);
         if seed % 5 == 0 {
-            assert!(holds(&events), "seed {seed}: the truth was not believed");
+            assert!(holds(&events), "seed {seed}: a linearizable history was rejected");
         }
         for _ in 0..seed % 5 {
             lie(&mut chance, &mut events);
@@ -161,7 +167,7 @@ fn both_checkers_agree_on_thousands_of_small_histories() {
 }
 
 #[test]
-fn a_long_history_is_judged_and_its_contradiction_named() {
+fn long_history_is_checked_and_its_contradiction_reported() {
     let mut chance = StdRng::seed_from_u64(1);
     let mut events = truthful(&mut chance, 10_000, 10, 2_000);
     assert_eq!(check::<Register>(&events), Verdict::Linearizable);
@@ -169,12 +175,14 @@ fn a_long_history_is_judged_and_its_contradiction_named() {
         events.iter().rposition(|event| matches!(event.response(), Some(OpResult::Value { .. }))).unwrap();
     let Completion::Known { said: response, .. } = &mut events[lied].answer else { unreachable!() };
     *response = OpResult::Value { value: "never written".into(), changed: 3 };
-    let Verdict::Not(found) = check::<Register>(&events) else { panic!("it was believed") };
+    let Verdict::Not(found) = check::<Register>(&events) else {
+        panic!("the corrupted history was accepted")
+    };
     assert!(found.to_string().contains("never written"), "{found}");
 }
 
 #[test]
-fn keys_are_judged_each_by_itself_and_a_history_is_kept_line_by_line() {
+fn keys_are_checked_separately_and_a_history_round_trips_as_lines() {
     let mut other = write(2, "b", 11, 5, 12);
     other.key = "bach-mai".into();
     let events = [write(1, "a", 0, 5, 10), other];

@@ -7,13 +7,13 @@ use std::fmt;
 
 use super::{Completion, EventOf, Model};
 
-/// Steps of the search for one key before it gives up.
+/// The maximum number of search steps for one key.
 const STEPS_MAX: u64 = 20_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// One key, and the operations that found no place behind the longest order.
+    /// The history of one key is not linearizable.
     Not(Contradiction),
     /// The search would take too long.
     Undecided {
@@ -25,8 +25,9 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction {
     pub key: String,
-    /// The longest order that was found, then what could not follow it.
+    /// The longest valid order that was found.
     pub order: Vec<String>,
+    /// The operations that could not follow that order.
     pub stuck: Vec<String>,
 }
 
@@ -47,7 +48,7 @@ impl fmt::Display for Contradiction {
     }
 }
 
-/// Judges each key by itself.
+/// Checks each key separately.
 pub fn check<M: Model>(events: &[EventOf<M>]) -> Verdict {
     let mut keys: BTreeMap<&str, Vec<&EventOf<M>>> = BTreeMap::new();
     for event in events.iter().filter(|event| !matches!(event.answer, Completion::Failed)) {
@@ -62,7 +63,7 @@ pub fn check<M: Model>(events: &[EventOf<M>]) -> Verdict {
     Verdict::Linearizable
 }
 
-/// A call or an answer, in the list of those that are not placed yet.
+/// A call or a response in the linked list of operations that are not placed yet.
 struct Node {
     op: usize,
     is_answer: bool,
@@ -73,9 +74,9 @@ struct Node {
 struct Search<'a, M: Model> {
     key: &'a str,
     events: Vec<&'a EventOf<M>>,
-    /// In the order of time; the first one stands before all of them.
+    /// In time order, after a sentinel head.
     nodes: Vec<Node>,
-    /// Of each operation, where its answer stands.
+    /// The index of each operation's response node.
     answers: Vec<Option<usize>>,
     answers_left: usize,
 }
@@ -85,7 +86,7 @@ const END: usize = usize::MAX;
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(key: &'a str, events: Vec<&'a EventOf<M>>) -> Search<'a, M> {
-        // At the same time a call counts as before an answer: then they overlapped.
+        // On equal times, calls sort before responses, so that the operations count as overlapping.
         let mut moments: Vec<(u64, bool, usize)> = Vec::new();
         for (op, event) in events.iter().enumerate() {
             moments.push((event.asked_ns, false, op));
@@ -128,7 +129,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let node = &self.nodes[at];
             if node.is_answer {
-                // Its operation had to be placed before this point.
+                // This is a response, so its operation had to be placed already: backtrack.
                 if order.len() > longest.len() {
                     longest = order.iter().map(|(call, _)| self.nodes[*call].op).collect();
                 }
@@ -160,7 +161,7 @@ impl<'a, M: Model> Search<'a, M> {
         Verdict::Linearizable
     }
 
-    /// Takes a call out of the list, and its answer with it.
+    /// Removes a call and its response from the list.
     fn take_out(&mut self, call: usize) {
         self.unlink(call);
         if let Some(answer) = self.answers[self.nodes[call].op] {
@@ -207,7 +208,7 @@ impl<'a, M: Model> Search<'a, M> {
         };
         let is_placed = |op: &usize| longest.contains(op);
         let open = (0..self.events.len()).filter(|op| !is_placed(op));
-        // What had to come next: the one that was over first, and all that ran beside it.
+        // The candidates for the next position: the operation that ended first, and all that overlap it.
         let first_over = open.clone().map(|op| self.events[op].over_ns()).min().unwrap_or_default();
         let stuck = open.filter(|op| self.events[*op].asked_ns <= first_over);
         Contradiction {

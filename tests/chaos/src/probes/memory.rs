@@ -11,7 +11,7 @@ pub fn resident_bytes(node: &Node) -> Result<u64> {
     Ok(kib << 10)
 }
 
-/// Whether the kernel may give a node pages of two megabytes, most of which would hold nothing.
+/// Whether the kernel may give a node 2 MB pages, which would inflate its resident memory.
 pub fn has_huge_pages(node: &Node) -> Result<bool> {
     Ok(status(node, "THP_enabled:")? != "0")
 }
@@ -20,5 +20,5 @@ fn status(node: &Node, what: &str) -> Result<String> {
     let pid = node.pid().with_context(|| format!("node {} does not run", node.id()))?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(what));
-    Ok(line.context("the kernel does not say")?.trim().to_owned())
+    Ok(line.context("the field is missing in /proc")?.trim().to_owned())
 }

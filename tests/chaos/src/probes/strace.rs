@@ -17,7 +17,7 @@ pub struct Trace {
     _folder: tempfile::TempDir,
 }
 
-/// A call on a file, with the times between which it ran.
+/// A system call on a file, with its start and end times.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Syscall {
     pub name: String,
@@ -27,7 +27,7 @@ pub struct Syscall {
     pub is_ok: bool,
 }
 
-/// Since 1970.
+/// Microseconds since the Unix epoch.
 pub type Micros = u64;
 
 pub fn now() -> Micros {
@@ -36,7 +36,7 @@ pub fn now() -> Micros {
 }
 
 impl Trace {
-    /// Returns when it follows every thread. Further options are strace's own, such as `-e inject=…`.
+    /// Attaches to a process, and returns once every thread is traced. `options` go to strace, such as `-e inject=…`.
     pub fn attach(pid: i32, calls: &str, options: &[&str]) -> Result<Trace> {
         let folder = tempfile::tempdir()?;
         let out = folder.path().join("trace");
@@ -54,17 +54,17 @@ impl Trace {
         let mut stderr = BufReader::new(stderr);
         stderr.read_line(&mut output)?;
         ensure!(output.contains("attached"), "strace did not attach: {output}");
-        // It names each thread that begins later. If nobody read on, it would end there and let go of the process.
+        // strace reports each new thread on stderr. Keep reading, or it would exit on a closed pipe and detach.
         std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
         Ok(Trace { strace, out, _folder: folder })
     }
 
-    /// Lets go of the process, which goes on.
+    /// Detaches from the process, which keeps running, and returns its calls.
     pub fn end(mut self) -> Result<Vec<Syscall>> {
         interrupt(&self.strace);
         let ended = self.strace.wait()?;
         let is_whole = ended.success() || ended.signal() == Some(Signal::INT.as_raw());
-        ensure!(is_whole, "strace ended before it was told to, with {ended}: calls are missing");
+        ensure!(is_whole, "strace exited early with {ended}, so calls are missing");
         Ok(parse(&std::fs::read_to_string(&self.out)?))
     }
 }
@@ -79,11 +79,11 @@ impl Drop for Trace {
 }
 
 fn interrupt(strace: &Child) {
-    // It may have ended with the process that it followed.
+    // strace may already have exited together with the traced process.
     kill_process(Pid::from_child(strace), Signal::INT).ok();
 }
 
-/// A call that another thread's came between is written in two halves.
+/// Parses strace's output. A call that is interleaved with another thread's is printed in two halves.
 fn parse(text: &str) -> Vec<Syscall> {
     let mut halves: HashMap<&str, &str> = HashMap::new();
     let mut calls = Vec::new();
@@ -103,7 +103,7 @@ fn parse(text: &str) -> Vec<Syscall> {
     calls
 }
 
-/// `1763942400.123456 fdatasync(7</var/lib/…>) = 0 <0.000300>`: the time and the file stand in the first half.
+/// Parses `1763942400.123456 fdatasync(7</var/lib/…>) = 0 <0.000300>`. The time and the file are in the first half.
 fn call(first: &str, last: &str) -> Option<Syscall> {
     let (began, rest) = first.split_once(' ')?;
     let (name, args) = rest.split_once('(')?;
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_goes_on_when_its_process_begins_others() {
+    fn trace_continues_when_the_process_spawns_others() {
         const OTHERS: usize = 30;
         let folder = tempfile::tempdir().unwrap();
         let (go, output_file) = (folder.path().join("go"), folder.path().join("said"));

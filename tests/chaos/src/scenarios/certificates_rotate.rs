@@ -26,7 +26,7 @@ pub async fn play() -> Result<()> {
     let is_new = before.iter().zip(&after).all(|(before, after)| before != after);
     ensure!(is_new, "a node has its old certificate");
     nodes_agree::hold(&fleet).await?;
-    // What is on the disk is what a new life begins with.
+    // A restarted node uses the certificate on its disk, so check that too.
     for node in fleet.nodes() {
         node.kill9()?;
         node.start()?;

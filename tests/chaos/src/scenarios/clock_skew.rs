@@ -37,17 +37,17 @@ pub async fn play() -> Result<()> {
     world.shutdown().await
 }
 
-/// What is signed and shaken hands with while one clock is wrong.
+/// Issues certificates and makes TLS handshakes while one node's clock is wrong.
 async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRegionRequest) -> Result<()> {
     let id = world.id(who).await?;
     let hours = match jump {
         Ahead => 1,
         Back => -1,
     };
-    let clocks = world.clocks.as_ref().context("its clocks are gone")?;
+    let clocks = world.clocks.as_ref().context("the fleet has no fake clocks")?;
     clocks.set(id, hours * HOUR_S)?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
-    // Every certificate is judged by it, and its own by the others.
+    // New handshakes verify certificates in both directions with the wrong time.
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
 
@@ -56,7 +56,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
         Ok(Some(world.fleet.enroll(Role::Operator, &name, &[]).await?))
     })
     .await?;
-    // Each node has a new certificate then, signed by whoever leads.
+    // Each node gets a new certificate, signed by the current leader.
     certificates::rotate(&world.fleet).await?;
     world.fleet.wait_whole().await?;
     let greet = async |world: &ChaosFleet| {
@@ -77,7 +77,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
     greet(world).await.context("after its clock is right again")?;
-    ensure!(world.fleet.node(id)?.is_running(), "node {id} has ended");
+    ensure!(world.fleet.node(id)?.is_running(), "node {id} has exited");
     Ok(())
 }
 
@@ -89,12 +89,12 @@ fn region(name: &str) -> CreateRegionRequest {
     }
 }
 
-/// However often it is asked for, the answer is the first one.
+/// Sends a request, and checks that a repetition is deduplicated.
 async fn create(api: &Api, order: &CreateRegionRequest) -> Result<()> {
     until("the first answer again", TIMEOUT, async || match api.groups().create_region(order.clone()).await {
         Ok(_) => Ok(Some(Ok(()))),
         Err(status) if status.code() == tonic::Code::AlreadyExists => {
-            Ok(Some(Err(anyhow::anyhow!("its own request is not known any more: {status}"))))
+            Ok(Some(Err(anyhow::anyhow!("the request id was forgotten: {status}"))))
         }
         Err(status) => Err(status.into()),
     })

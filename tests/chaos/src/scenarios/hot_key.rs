@@ -15,9 +15,9 @@ use crate::chaos_fleet::registry;
 const CLIENTS: usize = 1_000;
 const REGION: &str = "vn";
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
-/// The longest that a registry honours.
+/// The longest deadline that the registry accepts.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
-/// A thousand at one value, and one wins: so each has several turns.
+/// Attempts per client. Several are needed, because only one client wins each value.
 const TURNS: u64 = 3;
 
 pub async fn play() -> Result<()> {
@@ -37,16 +37,16 @@ pub async fn play() -> Result<()> {
         (acked, unknown) = (acked + raised.acked, unknown + raised.unknown);
     }
     let (value, _) = get(fleet.api(), &tenant).await?;
-    println!("{CLIENTS} clients raised it {acked} times, and {unknown} times they do not know");
+    println!("{CLIENTS} clients made {acked} acknowledged increments and {unknown} unknown ones");
     ensure!(
         (acked..=acked + unknown).contains(&value),
-        "they were told that they raised it {acked} times, {unknown} answers are missing, and it is {value}"
+        "{acked} increments were acknowledged and {unknown} are unknown, but the value is {value}"
     );
     ensure!(acked >= TURNS, "it was raised only {acked} times");
     fleet.shutdown().await
 }
 
-/// How often it won, and how often it does not know.
+/// The numbers of acknowledged increments and of those with an unknown outcome.
 #[derive(Default)]
 struct IncrementCounts {
     acked: u64,
@@ -58,13 +58,13 @@ async fn raise(api: Api, tenant: Arc<str>) -> Result<IncrementCounts> {
     for _ in 0..TURNS {
         let (value, etag) = match get(&api, &tenant).await {
             Ok(seen) => seen,
-            // A thousand ask at once: on a slow machine not everybody is answered in time.
+            // With a thousand concurrent reads, some time out on a slow machine.
             Err(error) if is_transient(&error) => continue,
             Err(error) => return Err(error),
         };
         match set(&api, &tenant, value + 1, &etag).await {
             Ok(()) => raised.acked += 1,
-            // Somebody else was faster.
+            // Another client changed the value first.
             Err(Error::Conflict(_)) => {}
             Err(error) if error.is_transient() => raised.unknown += 1,
             Err(error) => return Err(error.into()),

@@ -20,8 +20,8 @@ use crate::chaos_fleet::{ChaosFleet, registry};
 use crate::faults::Fault;
 use crate::nemesis::{play, registers};
 
-/// A story that cannot be played on this machine is no failure, and must not look as if it had been: whoever runs all
-/// tests names a file for such lines, because nobody sees what a test says that passes.
+/// Reports a scenario that cannot run on this machine, without failing. A passing test's output is hidden, so the line
+/// is also appended to the file in `REEVE_NOT_PLAYED`.
 fn not_played(story: &str, why: &str) -> Result<()> {
     println!("not played: {story}: {why}");
     let Some(file) = std::env::var_os("REEVE_NOT_PLAYED") else {
@@ -32,7 +32,7 @@ fn not_played(story: &str, why: &str) -> Result<()> {
     Ok(file.write_all(format!("{story}: {why}\n").as_bytes())?)
 }
 
-/// Clients play on registers while these faults come; what they were told must be as from one copy.
+/// Runs the register workload during these faults, and checks that its history is linearizable.
 async fn as_one_copy(seed: u64, faults: &[Fault]) -> Result<()> {
     let mut world = ChaosFleet::start(registry(), seed).await?;
     on(&mut world, seed, faults).await?;

@@ -16,13 +16,13 @@ use tokio::task::JoinSet;
 use tonic::{Request, Status};
 
 const REGION: &str = "vn";
-/// Its tenants change together: one revision, several of them.
+/// Fencing this group changes several tenants in one revision.
 const GROUP: &str = "vn-1";
 const TENANTS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(3);
 const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who changes things, and the revisions of the changes that were acknowledged.
+/// Makes changes, and records the revisions of the acknowledged ones.
 pub struct ChangeWorkload {
     api: Api,
     chance: StdRng,
@@ -32,7 +32,7 @@ pub struct ChangeWorkload {
 }
 
 impl ChangeWorkload {
-    /// A few tenants to begin with.
+    /// Creates a few initial tenants.
     pub async fn prepare(fleet: &Fleet, seed: u64) -> Result<ChangeWorkload> {
         let hands = fake_agent::region(fleet, REGION, 1).await?;
         for number in 0..TENANTS {
@@ -50,7 +50,7 @@ impl ChangeWorkload {
         })
     }
 
-    /// Goes on until the flag is up. What fails may have happened or not; nobody counts on it.
+    /// Makes changes until `is_over` is set. A failed change has an unknown outcome, and is not recorded.
     pub async fn go_on(&mut self, is_over: &AtomicBool) {
         while !is_over.load(Ordering::Relaxed) {
             if let Ok(Some(revision)) = self.one().await {
@@ -59,7 +59,7 @@ impl ChangeWorkload {
         }
     }
 
-    /// One that is acknowledged, whatever it takes: its revision.
+    /// Retries until a change is acknowledged, and returns its revision.
     pub async fn last(&mut self) -> Result<u64> {
         let last = async {
             loop {
@@ -75,7 +75,7 @@ impl ChangeWorkload {
         Ok(revision)
     }
 
-    /// One change, and its revision when the answer shows it.
+    /// Makes one random change. Returns its revision if the response has it.
     async fn one(&mut self) -> Result<Option<u64>, Status> {
         let tenant = slug(self.chance.random_range(0..TENANTS));
         let mut api = self.api.tenants();
@@ -124,7 +124,7 @@ impl ChangeWorkload {
         let slug = slug(self.made);
         self.made += 1;
         let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
-        // The answer may show it as a later change left it.
+        // Return no revision, because the response may already reflect a later change.
         let answer = self.api.tenants().create_tenant(patiently(order)).await;
         answer.map(|_| None)
     }

@@ -6,17 +6,17 @@ use anyhow::{Result, bail, ensure};
 
 use super::{Change, Stream, StreamMessage};
 
-/// Where a stream stands.
+/// A stream's progress.
 struct StreamPosition {
     after: u64,
-    /// Everything up to here was delivered, or was not asked for. None until a listing is whole.
+    /// Everything up to this revision was delivered or not requested. `None` until the listing is complete.
     upto: Option<u64>,
     /// The last revision that was delivered as a change.
     last: u64,
     bookmark: u64,
 }
 
-/// Fails with the first property that does not hold. `acked` are revisions of changes that their makers know of.
+/// Fails with the first property that does not hold. `acked` has the revisions of the acknowledged changes.
 pub fn verify(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
     let truth = truth(streams)?;
     for stream in streams {
@@ -26,7 +26,7 @@ pub fn verify(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
     listings(streams, &truth)
 }
 
-/// Every change that anybody heard of. Whoever heard of a revision heard the same.
+/// Collects the changes of all streams, and checks that they agree on each revision.
 fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
     let mut truth: BTreeMap<u64, Change> = BTreeMap::new();
     for stream in streams {
@@ -37,7 +37,7 @@ fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
             let known = truth.entry(*revision).or_insert_with(|| change.clone());
             ensure!(
                 known == change,
-                "not atomic: {stream} heard another change at revision {revision}: {change:?}, and others {known:?}"
+                "not atomic: {stream} received a different change at revision {revision}: {change:?}, and others {known:?}"
             );
         }
     }
@@ -54,7 +54,7 @@ fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
     };
     let mut is_over = false;
     for received in &stream.messages {
-        ensure!(!is_over, "something came after the last word: {received:?}");
+        ensure!(!is_over, "a message came after the end of the stream: {received:?}");
         match received {
             StreamMessage::Initial(_) => {
                 ensure!(position.upto.is_none(), "unique: a tenant was listed outside of a listing")
@@ -79,11 +79,11 @@ fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
 
 fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
     let Some(upto) = position.upto else {
-        bail!("ordered: revision {revision} came before the listing was whole");
+        bail!("ordered: revision {revision} came before the listing was complete");
     };
     ensure!(
         revision > position.after,
-        "resumable: revision {revision} came, and what comes after {} was asked for",
+        "resumable: revision {revision} came, but the stream resumed after {}",
         position.after
     );
     ensure!(revision != position.last, "unique: revision {revision} came twice");
@@ -93,7 +93,7 @@ fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Cha
         position.bookmark
     );
     ensure!(revision > position.last, "ordered: revision {revision} came after {}", position.last);
-    ensure!(revision > upto, "resumable: revision {revision} came, and {upto} was there already");
+    ensure!(revision > upto, "resumable: revision {revision} came, but {upto} was already delivered");
     delivered(position, revision - 1, truth, "reliable")?;
     (position.upto, position.last) = (Some(revision), revision);
     Ok(())
@@ -101,7 +101,7 @@ fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Cha
 
 fn bookmark(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
     if position.upto.is_none() {
-        ensure!(revision == 0, "bookmarkable: a bookmark at {revision} before the listing was whole");
+        ensure!(revision == 0, "bookmarkable: a bookmark at {revision} came before the listing was complete");
         return Ok(());
     }
     ensure!(revision >= position.bookmark, "bookmarkable: {revision} came after {}", position.bookmark);
@@ -109,7 +109,7 @@ fn bookmark(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, 
     delivered(position, revision, truth, "bookmarkable")
 }
 
-/// Everything up to a revision was delivered by now.
+/// Checks that every change up to `revision` has been delivered.
 fn delivered(
     position: &mut StreamPosition,
     revision: u64,
@@ -127,7 +127,7 @@ fn delivered(
     Ok(())
 }
 
-/// Whatever was acknowledged while somebody listened was heard.
+/// Checks that every acknowledged change within some stream's range was delivered.
 fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64>) -> Result<()> {
     let covered = |revision: u64| {
         streams.iter().any(|stream| {
@@ -137,13 +137,13 @@ fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64
     };
     let missing = acked.iter().find(|revision| !truth.contains_key(revision) && covered(**revision));
     match missing {
-        Some(missing) => bail!("reliable: nobody heard of revision {missing}, which was acknowledged"),
+        Some(missing) => bail!("reliable: no watcher received revision {missing}, which was acknowledged"),
         None => Ok(()),
     }
 }
 
-/// Each listing is what an earlier one became by the changes in between. Where nobody listened, a change may have been
-/// told to nobody.
+/// Checks that each listing equals the previous one plus the changes in between. It skips ranges that no stream
+/// covered, because their changes may be unknown.
 fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
     let mut all: Vec<(u64, Change, &Stream)> = streams.iter().filter_map(listing).collect();
     all.sort_by_key(|(revision, ..)| *revision);
@@ -155,7 +155,7 @@ fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
             continue;
         }
         let mut expected = before.clone();
-        // Two listings may be of one revision.
+        // Two listings may have the same revision.
         for (_, change) in truth.range(*from..=*to).filter(|(revision, _)| *revision > from) {
             expected.extend(change.clone());
         }
@@ -168,12 +168,12 @@ fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
             );
         }
         let odd = after.keys().find(|tenant| !expected.contains_key(*tenant));
-        ensure!(odd.is_none(), "reliable: {stream} was listed {odd:?} at revision {to}, which is nobody's");
+        ensure!(odd.is_none(), "reliable: {stream} listed the unexpected tenant {odd:?} at revision {to}");
     }
     Ok(())
 }
 
-/// Whether every revision after the one and up to the other was listened to by somebody.
+/// Whether the streams together cover every revision after `from` and up to `to`.
 fn are_covered(streams: &[Stream], from: u64, to: u64) -> bool {
     let mut covers: Vec<_> = streams.iter().map(Stream::covers).collect();
     covers.sort_unstable();
@@ -201,7 +201,7 @@ fn listing(stream: &Stream) -> Option<(u64, Change, &Stream)> {
 }
 
 impl Stream {
-    /// After which revision, and up to which, it vouches for everything.
+    /// The revisions that this stream covers completely: after the first value, and up to the second.
     pub fn covers(&self) -> (u64, u64) {
         let mut from = (self.after > 0).then_some(self.after);
         let mut to = self.after;
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn each_property_is_missed_by_its_name() {
+    fn each_violation_is_reported_with_its_property() {
         let good = stream(1, vec![delta(2), delta(3), StreamMessage::Bookmark(5), delta(6)]);
         assert_eq!(verdict(std::slice::from_ref(&good), &[3, 6]), "whole");
         let cases: [(&str, Stream); 9] = [
@@ -264,12 +264,12 @@ mod tests {
             let found = verdict(&[good.clone(), bad.clone()], &[]);
             assert!(found.contains(property), "{property}: {found} of {bad:?}");
         }
-        assert!(verdict(std::slice::from_ref(&good), &[4]).contains("nobody heard of revision 4"));
-        assert_eq!(verdict(&[good], &[99]), "whole", "nobody listened any more");
+        assert!(verdict(std::slice::from_ref(&good), &[4]).contains("no watcher received revision 4"));
+        assert_eq!(verdict(&[good], &[99]), "whole", "no stream covers that revision");
     }
 
     #[test]
-    fn a_listing_is_what_the_changes_made_of_an_earlier_one() {
+    fn listing_must_equal_the_previous_one_plus_the_changes() {
         let tenant = |group: &str| reeve_client::v1::Resolution {
             tenant_id: "t".into(),
             group: group.into(),
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(verdict(&[lists("a", 5), lists("b", 8), follows.clone()], &[]), "whole");
         assert!(verdict(&[lists("a", 5), lists("a", 8), follows.clone()], &[]).contains("reliable"));
         let both = [lists("a", 5), lists("b", 8)];
-        assert_eq!(verdict(&both, &[]), "whole", "nobody listened in between");
+        assert_eq!(verdict(&both, &[]), "whole", "no stream covers the revisions in between");
         let late = stream(6, vec![StreamMessage::Bookmark(8)]);
         assert_eq!(verdict(&[both[0].clone(), both[1].clone(), late], &[]), "whole");
         let early = stream(4, vec![StreamMessage::Bookmark(6)]);
@@ -292,6 +292,6 @@ mod tests {
         assert!(verdict(&[both[0].clone(), both[1].clone(), early, late], &[]).contains("reliable"));
         let gone = StreamMessage::Delta(7, Change::from([("t".to_owned(), None)]));
         let follows = stream(4, vec![gone, StreamMessage::Bookmark(8)]);
-        assert!(verdict(&[lists("a", 5), lists("a", 8), follows], &[]).contains("nobody's"));
+        assert!(verdict(&[lists("a", 5), lists("a", 8), follows], &[]).contains("unexpected tenant"));
     }
 }

@@ -24,7 +24,7 @@ pub enum StreamMessage {
     Compacted(u64),
 }
 
-/// All that one revision did, by tenant; none for a tenant that is gone.
+/// The changes of one revision, by tenant; `None` for a removed tenant.
 pub type Change = BTreeMap<String, Option<Resolution>>;
 
 /// One stream from its first message to its last.
@@ -32,7 +32,7 @@ pub type Change = BTreeMap<String, Option<Resolution>>;
 pub struct Stream {
     pub watcher: usize,
     pub node: u64,
-    /// The revision it was to begin after; 0 for the present state.
+    /// The revision after which it resumed; 0 if it began with a listing.
     pub after: u64,
     pub messages: Vec<StreamMessage>,
 }

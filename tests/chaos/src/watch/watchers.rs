@@ -16,34 +16,34 @@ use tokio::task::JoinSet;
 use super::{Change, Stream, StreamMessage};
 
 const BOOKMARK_EVERY: Duration = Duration::from_millis(200);
-/// A stream that says nothing for so long is given up.
+/// A stream that is silent for this long is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Before the next stream.
+/// The delay before opening the next stream.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a watcher does beside listening.
+/// How a watcher reads and reconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// Follows, and resumes where it stands.
+    /// Reads promptly, and resumes after its last revision.
     Steady,
     /// Reads each message late.
     Slow,
-    /// Leaves now and then, and comes back where it stood.
+    /// Disconnects occasionally, and resumes after its last revision.
     Restless,
-    /// Leaves now and then, and comes back at a revision of long ago.
+    /// Disconnects occasionally, and resumes after a much older revision.
     Forgetful,
-    /// Leaves now and then, and lists everything again.
+    /// Disconnects occasionally, and lists everything again.
     Lister,
 }
 
 const TEMPERS: [Behaviour; 5] =
     [Behaviour::Steady, Behaviour::Slow, Behaviour::Restless, Behaviour::Forgetful, Behaviour::Lister];
 
-/// Everybody who watches, and what they heard so far.
+/// All watchers, and the messages that they have received.
 pub struct Watchers {
     tasks: JoinSet<()>,
     streams: Arc<Mutex<Vec<Stream>>>,
-    /// The last revision that everybody waits for.
+    /// The final revision, which every watcher must reach.
     goal: watch::Sender<Option<u64>>,
 }
 
@@ -57,7 +57,7 @@ struct Watcher {
 }
 
 impl Watchers {
-    /// So many of each temper at each node.
+    /// Starts `each` watchers of every behaviour on every node.
     pub fn begin(fleet: &Fleet, each: usize, seed: u64) -> Watchers {
         let (goal, waited_for) = watch::channel(None);
         let mut watchers = Watchers { tasks: JoinSet::new(), streams: Arc::default(), goal };
@@ -78,14 +78,14 @@ impl Watchers {
         watchers
     }
 
-    /// Waits until everybody has come to this revision; what they heard.
+    /// Waits until every watcher has reached this revision, and returns their streams.
     pub async fn end(mut self, revision: u64) -> Vec<Stream> {
         self.goal.send_replace(Some(revision));
         while self.tasks.join_next().await.is_some() {}
         std::mem::take(&mut *self.streams.lock())
     }
 
-    /// Looks at what they heard so far.
+    /// Calls `read` with the streams so far.
     pub fn with_streams<T>(&self, read: impl FnOnce(&[Stream]) -> T) -> T {
         read(&self.streams.lock())
     }
@@ -123,7 +123,7 @@ impl Watcher {
         }
     }
 
-    /// One stream, until it breaks, its watcher has had enough, or all that is waited for has come.
+    /// Reads one stream until it breaks, the watcher disconnects, or the final revision arrives.
     async fn listen(&mut self, api: &Api, after: u64, index: usize) {
         let request = WatchRequest {
             after_revision: after,

@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tonic::Request;
 
 const REGION: &str = "callers";
-/// What a patient service allows for one call.
+/// A generous deadline for one call.
 const DEADLINE: Duration = Duration::from_secs(30);
 const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Callers at work, each with a value of its own.
+/// Running clients, each of which writes its own value.
 pub struct AvailabilityWorkload {
     working: JoinSet<Result<()>>,
     stop: Arc<AtomicBool>,
@@ -58,7 +58,7 @@ impl AvailabilityWorkload {
         Ok(AvailabilityWorkload { working, stop, done, _hands: hands })
     }
 
-    /// Until each has gone on by some calls since now.
+    /// Waits until each client has made a few more calls.
     pub async fn progress(&mut self) -> Result<()> {
         const MORE: u64 = 5;
         let read = |done: &[Arc<AtomicU64>]| -> Vec<u64> {
@@ -76,7 +76,7 @@ impl AvailabilityWorkload {
         .await?
     }
 
-    /// How many values were written and read back; an error if one call failed.
+    /// Stops the clients, and returns how many values were written and read back. Fails if any call failed.
     pub async fn end(mut self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.working.join_next().await {

@@ -1,4 +1,4 @@
-//! Transfers between a tenant's accounts, and the check that the books are right and no acknowledged transfer is lost.
+//! Transfers money between a tenant's accounts, and checks that the books balance and no acknowledged transfer is lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 const WRITERS: usize = 3;
 const ACCOUNTS: i32 = 50;
 const PAUSE: Duration = Duration::from_millis(20);
-/// A connection to a lost host hangs.
+/// Needed because a connection to a lost host hangs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The accounts whose balance, entries or turnover are not what the transfers add up to, or whose terms have changed.
@@ -42,12 +42,12 @@ struct Record {
     /// The number that each acknowledged transfer got from its sequence.
     acked: BTreeMap<String, i64>,
     acked_by_services: usize,
-    /// Of the writers that use the client.
+    /// The errors of the writers that use the client.
     errors: Vec<String>,
     repeated_numbers: usize,
 }
 
-/// It writes until this value is dropped.
+/// The workload, which writes until this value is dropped.
 pub struct Bank {
     record: Arc<Mutex<Record>>,
     _services: JoinSet<()>,
@@ -128,7 +128,7 @@ async fn transfer(session: impl PgExecutor<'_>, record: &Mutex<Record>) -> Resul
     let [payer, payee, amount] = [ACCOUNTS, ACCOUNTS, 1_000].map(|most| rand::rng().random_range(1..=most));
     let insert = "INSERT INTO transfer (id, payer, payee, amount) VALUES ($1, $2, $3, $4) RETURNING number";
     let insert = sqlx::query_scalar(insert).bind(&id).bind(payer).bind(payee);
-    // All rows, because the commit follows the last one.
+    // Fetch all rows, because the commit completes only after the last one.
     let inserted: Result<Vec<i64>, _> = insert.bind(amount).fetch_all(session).await;
     let mut record = record.lock();
     if let Err(sqlx::Error::Database(error)) = &inserted {

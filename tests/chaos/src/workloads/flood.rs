@@ -20,21 +20,21 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Between two calls of one loop; a refusal comes back faster than anything could be made of it.
+/// The delay between two calls of one loop. Without it, instant refusals would cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(2);
 const LARGE_BYTES: usize = 700_000;
-/// Where half-open connections come from: another caller's address.
+/// The source address of half-open connections, so that they count as another client's.
 const ELSEWHERE: &str = "127.0.0.2:0";
 
-/// What came of the calls.
+/// The outcomes of the calls.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub answered: AtomicU64,
-    /// Told what was too much, and when to come back.
+    /// Rejected by a limit, with a retry delay.
     pub refused: AtomicU64,
-    /// Told that there is too much, and not when to come back.
+    /// Rejected by a limit, without a retry delay.
     pub rude: AtomicU64,
-    /// Ended otherwise: the connection was closed, the deadline passed.
+    /// Failed otherwise, such as by a closed connection or a deadline.
     pub broken: AtomicU64,
     pub half_open: AtomicU64,
 }
@@ -47,7 +47,7 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// So many connections to one node, each with so many calls under way; and half-open ones beside them.
+    /// Opens `connections` connections to one node with `calls` concurrent calls each, and some half-open connections.
     pub fn begin(node: &Node, who: &Credentials, connections: usize, calls: usize) -> Result<Flood> {
         let mut flood =
             Flood { tasks: JoinSet::new(), goes_on: Arc::new(AtomicBool::new(true)), counts: Arc::default() };
@@ -70,7 +70,7 @@ impl Flood {
             let (goes_on, counts) = (flood.goes_on.clone(), flood.counts.clone());
             flood.tasks.spawn(async move {
                 while goes_on.load(Relaxed) {
-                    // It is closed from the other side, sooner or later; then comes the next one.
+                    // The node eventually closes it, and the loop opens the next one.
                     if half_open(target).await.is_ok() {
                         counts.half_open.fetch_add(1, Relaxed);
                     }
@@ -81,7 +81,7 @@ impl Flood {
         Ok(flood)
     }
 
-    /// Stops it, whatever is under way.
+    /// Stops the flood, cancelling its calls.
     pub async fn end(mut self) -> Arc<Counts> {
         self.goes_on.store(false, Relaxed);
         self.tasks.shutdown().await;
@@ -104,7 +104,7 @@ impl Counts {
     }
 }
 
-/// One call of a kind that goes by its number.
+/// Makes one call, whose kind depends on `number`.
 async fn call(channel: Channel, number: usize) -> Result<(), Status> {
     let linearizable =
         || Some(ReadLevel { level: Some(read_level::Level::Linearizable(Default::default())) });
@@ -130,7 +130,7 @@ async fn call(channel: Channel, number: usize) -> Result<(), Status> {
         }
         _ => {
             let mut cluster = ClusterServiceClient::new(channel);
-            // The dearest answer there is: all that the node knows is read for it.
+            // The most expensive call: it reads the node's entire state.
             let query = GetClusterRequest { with_state_hash: true, ..Default::default() };
             cluster.get_cluster(query).await.map(drop)
         }

@@ -15,9 +15,9 @@ use super::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 use crate::linearizability::register::{Op, OpResult};
 use crate::linearizability::{Completion, Event};
 
-/// A call that takes longer has an unknown end.
+/// A call that takes longer has an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two operations of one client, so that a history of minutes can still be judged.
+/// The delay between a client's operations. It keeps a history of several minutes small enough to check.
 const PAUSE_MS: std::ops::Range<u64> = 1..20;
 
 pub(crate) struct Client {
@@ -28,12 +28,12 @@ pub(crate) struct Client {
     pub(crate) seen: Arc<Mutex<Vec<RegisterEvent>>>,
     pub(crate) began: Instant,
     pub(crate) chance: StdRng,
-    /// The last etag that this client saw of each register.
+    /// The last etag that this client saw for each register.
     pub(crate) known: Vec<String>,
 }
 
 impl Client {
-    /// One operation, whichever chance says.
+    /// Runs one random operation.
     pub(crate) async fn one(&mut self) {
         let pause = self.chance.random_range(PAUSE_MS);
         tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -57,7 +57,7 @@ impl Client {
         apis[self.chance.random_range(0..apis.len())].clone()
     }
 
-    /// Reads what a node has in its memory, and how old that is at most.
+    /// Makes a local read, and records the age that the node reports for it.
     async fn glance(&mut self, api: &Api, at: usize, asked_ns: u64) {
         let level = Level::Bounded(GLANCE_MAX.try_into().unwrap_or_default());
         let Ok(answer) = ask(api, &self.ids[at], level).await else {
@@ -75,7 +75,7 @@ impl Client {
     }
 
     async fn read_register(&mut self, api: &Api, at: usize, asked_ns: u64) {
-        // A read that brought nothing says nothing.
+        // A failed read does not constrain the history, so it is not recorded.
         if let Ok(tenant) = read(api, &self.ids[at]).await {
             self.known[at] = tenant.etag.clone();
             let response = Some(value(&tenant));

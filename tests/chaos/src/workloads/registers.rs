@@ -19,30 +19,30 @@ use crate::linearizability::register::{Op, OpResult};
 
 const REGION: &str = "vn";
 const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
-/// For the reads that a history begins and ends with.
+/// The timeout of the reads at the start and the end of a history.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How old a glance may be before it must be flagged.
+/// The maximum age of a local read that is not flagged as stale.
 pub const GLANCE_MAX: Duration = Duration::from_millis(500);
 
-/// Who is no client.
+/// The client number of the initial writes and the final reads.
 pub const NOBODY: usize = usize::MAX;
 
 pub type RegisterEvent = Event<Op, OpResult>;
 
-/// An answer from one node's own memory, and how old it says it may be.
+/// A read from one node's local state, with the age that the node reported.
 #[derive(Clone, Debug)]
 pub struct LocalRead {
     pub node: u64,
     pub asked_ns: u64,
-    /// None: the node does not know.
+    /// `None` if the node does not know its age.
     pub age_ns: Option<u64>,
-    /// The last change in it.
+    /// The revision of the node's state.
     pub revision: u64,
-    /// It says itself that it is older than was asked for.
+    /// Whether the response is flagged as stale.
     pub is_flagged: bool,
 }
 
-/// The registers, and everything that was seen of them.
+/// The registers, and the history of operations on them.
 pub struct Registers {
     ids: Vec<String>,
     seen: Arc<Mutex<Vec<RegisterEvent>>>,
@@ -53,7 +53,7 @@ pub struct Registers {
 }
 
 impl Registers {
-    /// Tenants without a PostgreSQL.
+    /// Creates the registers, as tenants with a fake agent.
     pub async fn make(fleet: &Fleet, count: usize) -> Result<Registers> {
         let hands = fake_agent::region(fleet, REGION, 1).await?;
         let mut ids = Vec::new();
@@ -74,7 +74,7 @@ impl Registers {
         })
     }
 
-    /// Begins a history of its own: what is there now counts as written by somebody.
+    /// Starts a new history, in which the registers' current values are the initial writes.
     pub async fn begin(&mut self, fleet: &Fleet) -> Result<()> {
         (self.seen, self.glances, self.began) = (Arc::default(), Arc::default(), Instant::now());
         self.meet(fleet);
@@ -86,23 +86,23 @@ impl Registers {
         Ok(())
     }
 
-    /// On the history's own clock.
+    /// The time since the history began.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// From here on the clients ask the nodes that are there now.
+    /// Points the clients at the fleet's current nodes.
     pub fn meet(&self, fleet: &Fleet) {
         *self.apis.lock() = fleet.nodes().iter().map(|node| node.api()).collect();
     }
 
-    /// How many answers were heard so far.
+    /// The number of operations that have a response so far.
     pub fn completed(&self) -> usize {
         let seen = self.seen.lock();
         seen.iter().filter(|event| event.response().is_some()).count()
     }
 
-    /// When a write and a read were both answered that were asked for from a moment on.
+    /// The time by which both a write and a read that started after `from` had succeeded.
     pub fn served(&self, from: Duration) -> Option<Duration> {
         let from_ns = from.as_nanos() as u64;
         let seen = self.seen.lock();
@@ -116,12 +116,12 @@ impl Registers {
         Some(Duration::from_nanos(written.max(read)))
     }
 
-    /// What was read from the nodes' own memories so far.
+    /// The local reads so far.
     pub fn glances(&self) -> Vec<LocalRead> {
         self.glances.lock().clone()
     }
 
-    /// Lets clients loose, each asking one node at a time, until the flag is up.
+    /// Starts clients that each call one node at a time, until `stop` is set.
     pub fn play(&self, clients: usize, seed: u64, stop: &Arc<AtomicBool>) -> JoinSet<()> {
         let mut players = JoinSet::new();
         for number in 0..clients {
@@ -145,7 +145,7 @@ impl Registers {
         players
     }
 
-    /// Reads each register once more, and gives everything that was seen.
+    /// Reads each register once more, and returns the history.
     pub async fn end(&self, fleet: &Fleet) -> Result<Vec<RegisterEvent>> {
         for id in &self.ids {
             let (started, tenant) = with_retries(fleet, id).await?;
@@ -156,7 +156,7 @@ impl Registers {
     }
 }
 
-/// Reads a register until somebody answers: when that was asked, and what it holds.
+/// Reads a register, with retries. Returns the start time of the successful attempt, and the tenant.
 async fn with_retries(fleet: &Fleet, id: &str) -> Result<(Instant, Tenant)> {
     until("an answer of the registry", TIMEOUT, async || {
         let started = Instant::now();

@@ -29,7 +29,7 @@ struct Record {
     errors: Vec<String>,
 }
 
-/// They write until this value is dropped or stopped.
+/// Writers that run until this value is dropped or stopped.
 pub struct RowWriters {
     record: Arc<Mutex<Record>>,
     tasks: JoinSet<()>,
@@ -46,7 +46,7 @@ impl RowWriters {
         Ok(RowWriters { record, tasks })
     }
 
-    /// In the order of their acknowledgement.
+    /// The acknowledged rows, in the order of their acknowledgement.
     pub fn acked(&self) -> Vec<AckedRow> {
         self.record.lock().acked.clone()
     }
@@ -89,7 +89,7 @@ async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
     let insert = async {
         let pool = service.pool(&resolution, Access::Write).await?;
         let sql = format!("INSERT INTO note (hospital, text) VALUES ('writer', $1) RETURNING {TIMELINE}");
-        // All rows, because the commit follows the last one.
+        // Fetch all rows, because the commit completes only after the last one.
         let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(id).fetch_all(&pool).await?;
         rows.first().copied().context("no row was inserted")
     };

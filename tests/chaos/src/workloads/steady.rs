@@ -16,14 +16,14 @@ use tonic::{Request, Status};
 
 const WRITERS: usize = 4;
 const READERS: usize = 3;
-/// One try may span an election; all of them span a node that restarts.
+/// The timeout of one attempt, which covers an election. All attempts together cover a node's restart.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 6;
 
-/// What was acknowledged so far.
+/// The writes acknowledged so far.
 type AckedWrites = Arc<Mutex<BTreeSet<String>>>;
 
-/// Writers and readers at work.
+/// Running writers and readers.
 pub struct SteadyWorkload {
     acked: AckedWrites,
     is_over: Arc<AtomicBool>,
@@ -32,13 +32,13 @@ pub struct SteadyWorkload {
 }
 
 impl SteadyWorkload {
-    /// Lets them loose on the whole registry: each begins with another node, and goes on to the next when that one
-    /// does not serve.
+    /// Starts clients that each prefer a different node, and fail over to the others.
     pub fn begin(fleet: &Fleet) -> Result<SteadyWorkload> {
         SteadyWorkload::knowing(fleet, fleet.nodes().len())
     }
 
-    /// The same, each with one node for good: where every node serves, and each is to be heard.
+    /// Starts clients that each use only one node, so that every node's responses are checked. All nodes must be
+    /// serving.
     pub fn begin_apart(fleet: &Fleet) -> Result<SteadyWorkload> {
         SteadyWorkload::knowing(fleet, 1)
     }
@@ -66,17 +66,17 @@ impl SteadyWorkload {
         Ok(SteadyWorkload { acked, is_over, has_failed, tasks })
     }
 
-    /// Whether one of them has seen what must not be; `end` says what.
+    /// Whether a client has failed; `end` returns its error.
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    /// How much was acknowledged so far.
+    /// The number of writes acknowledged so far.
     pub fn acknowledged(&self) -> usize {
         self.acked.lock().len()
     }
 
-    /// Ends them, and looks on every node for all that was acknowledged. How much that was.
+    /// Stops the clients, and checks that every node has all acknowledged writes. Returns their number.
     pub async fn end(mut self, fleet: &Fleet) -> Result<usize> {
         self.is_over.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -104,7 +104,7 @@ async fn write(api: &Api, number: usize, acked: &AckedWrites, is_over: &AtomicBo
     Ok(())
 }
 
-/// All that was acknowledged before it was asked must be in the answer.
+/// Checks that each read includes all writes that were acknowledged before it started.
 async fn read(api: &Api, acked: &AckedWrites, is_over: &AtomicBool) -> Result<()> {
     while !is_over.load(Ordering::Relaxed) {
         let before = acked.lock().clone();
@@ -115,7 +115,7 @@ async fn read(api: &Api, acked: &AckedWrites, is_over: &AtomicBool) -> Result<()
     Ok(())
 }
 
-/// Makes a region, once, however often it must be asked for.
+/// Creates a region, retrying with the same request id.
 pub async fn create_region(api: &Api, name: &str) -> Result<(), Status> {
     let order = CreateRegionRequest {
         request_id: request_id(),
@@ -125,7 +125,7 @@ pub async fn create_region(api: &Api, name: &str) -> Result<(), Status> {
     with_retries(async || api.groups().create_region(patiently(order.clone())).await.map(drop)).await
 }
 
-/// The names of all regions, of now.
+/// The names of all regions, from a linearizable read.
 async fn regions(api: &Api) -> Result<BTreeSet<String>, Status> {
     let level = Some(Level::Linearizable(Linearizable {}));
     let order = ListRegionsRequest { read: Some(ReadLevel { level }) };

@@ -20,12 +20,12 @@ use tonic::{Code, Request, Status};
 use crate::cluster::{CHANNEL, REGIONS};
 use crate::history::{Call, Fence, Level, Outcome, Recorder, ResolveRecord, TenantAction};
 
-/// One try may span an election; many tries span everything that is done to the fleet here.
+/// The timeout of one attempt, which covers an election. All attempts together outlast every injected fault.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 12;
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// One tenant's life, told to the registry through whichever node serves.
+/// Drives one tenant through its lifecycle, using any node that serves.
 pub struct TenantLifecycle<'a> {
     pub api: &'a Api,
     pub recorder: &'a Recorder,
@@ -34,7 +34,7 @@ pub struct TenantLifecycle<'a> {
 }
 
 impl<'a> TenantLifecycle<'a> {
-    /// The n-th tenant of a teller; regions take turns.
+    /// The n-th tenant of the client `teller`. Regions are assigned in round-robin order.
     pub fn new(api: &'a Api, recorder: &'a Recorder, teller: &str, n: usize) -> TenantLifecycle<'a> {
         TenantLifecycle { api, recorder, slug: format!("{teller}-{n}"), region: REGIONS[n % REGIONS.len()] }
     }
@@ -43,7 +43,7 @@ impl<'a> TenantLifecycle<'a> {
         domain(&self.slug)
     }
 
-    /// Comes in; every yes is asked for once more, and must be the same yes.
+    /// Creates the tenant. An acknowledged request is sent once more, and must get the same response.
     pub async fn create(&self) -> Result<()> {
         let order = tenants::order(&self.slug, &self.domain(), self.region, CHANNEL);
         let send = || async {
@@ -61,7 +61,7 @@ impl<'a> TenantLifecycle<'a> {
         self.end(&operation).await
     }
 
-    /// Is suspended and comes back.
+    /// Suspends and resumes the tenant.
     pub async fn pause(&self) -> Result<()> {
         let tenant = self.slug.clone();
         let order = SuspendTenantRequest { request_id: new_id(), tenant, ..Default::default() };
@@ -81,7 +81,7 @@ impl<'a> TenantLifecycle<'a> {
         Ok(())
     }
 
-    /// Leaves.
+    /// Deletes the tenant.
     pub async fn delete(&self) -> Result<()> {
         let order = DeleteTenantRequest {
             request_id: new_id(),
@@ -134,7 +134,7 @@ pub fn domain(slug: &str) -> String {
     format!("{slug}.example")
 }
 
-/// Writes and reads for one tenant until told to end; gives back how often. No failure is forgiven.
+/// Writes and reads in one tenant's database until stopped, and returns the number of rounds. Any error is fatal.
 pub async fn serve(
     service: &reeve_client::Fleet,
     slug: &str,
@@ -153,13 +153,13 @@ pub async fn serve(
             .bind(slug)
             .fetch_one(&pool)
             .await?;
-        ensure!(strangers == 0, "{slug} holds {strangers} rows of others");
+        ensure!(strangers == 0, "{slug} has {strangers} rows of other tenants");
         served.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }
 
-/// Sends the same request until somebody says yes or no.
+/// Retries a request until it is acknowledged or definitely refused.
 async fn with_retries<T, F: Future<Output = Result<T, Status>>>(send: impl Fn() -> F) -> Result<T, Status> {
     let mut last = Status::unavailable("never sent");
     for _ in 0..TRIES_MAX {
@@ -192,7 +192,7 @@ fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Asks one node where tenants live, at every level in turn, and notes what it names.
+/// Resolves tenants on one node, at each read level in turn, and records the hosts in the responses.
 pub async fn ask(
     node: &Node,
     recorder: &Recorder,
@@ -218,7 +218,7 @@ pub async fn ask(
                     resolution.write.iter().map(|host| format!("{}:{}", host.host, host.port)).collect();
                 (answer.freshness.map(|freshness| freshness.revision), hosts, resolution.group)
             }
-            // It says that nothing serves, and names nobody; the fence is the only cause there is here.
+            // This response has no host. In this workload, only the fence can cause it.
             Err(status) if reason(&status) == Some(ErrorReason::TenantNotServing) => {
                 (None, Vec::new(), group.to_owned())
             }
@@ -291,7 +291,7 @@ pub async fn fence_for_a_while(
     Ok(PgConnection::connect_with(login).await?.close().await?)
 }
 
-/// Until every node has given some answers of this kind from now on.
+/// Waits until every node has given several more responses of this kind.
 async fn answers_after(
     recorder: &Recorder,
     group: &str,

@@ -1,4 +1,4 @@
-//! Tries to write on every member of a group, as a client that ignores the registry and that no network fault reaches.
+//! Tries to write on every member of a group, as a client that ignores the registry and bypasses network faults.
 //!
 //! It keeps its sessions open, also on standbys. By default its commits wait for no standby, so it succeeds on any
 //! primary that has not been stopped.
@@ -36,7 +36,7 @@ struct Shared {
     is_synchronous: AtomicBool,
 }
 
-/// It samples until this value is dropped or stopped.
+/// A sampler that runs until this value is dropped or stopped.
 pub struct WriteSampler {
     login: PgConnectOptions,
     shared: Arc<Shared>,
@@ -75,8 +75,8 @@ impl WriteSampler {
         });
     }
 
-    /// Makes its commits wait for standbys like any other. When a whole host thaws, only that stops a write in the
-    /// moment before the guard runs.
+    /// Makes its commits wait for standbys, like any other client's. When a frozen host resumes, only that prevents a
+    /// write in the moment before the guard runs.
     pub fn use_synchronous_commits(&self) {
         self.shared.is_synchronous.store(true, Ordering::SeqCst);
     }
@@ -90,7 +90,7 @@ impl WriteSampler {
     }
 }
 
-/// Returns when the session fails.
+/// Samples until the session fails.
 async fn sample(member: &str, login: &PgConnectOptions, shared: &Shared) -> Result<(), sqlx::Error> {
     let mut session = PgConnection::connect_with(login).await?;
     let sql = format!(

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use reeve_local::program;
 
-/// Processes that run out of a folder: nodes, agents, guards, PostgreSQL.
+/// The processes that use a folder: nodes, agents, guards and PostgreSQL.
 fn running_in(dir: &str) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc")? {
         let process = entry?.path();
-        // Most of /proc are no processes, and some end while one looks.
+        // Ignore errors: many entries of /proc are not processes, and a process may exit meanwhile.
         let command = std::fs::read(process.join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
         let works_there = std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
@@ -40,7 +40,7 @@ fn left_running_in(dir: &str) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
+fn demo_exits_successfully_by_itself() -> Result<()> {
     let home = tempfile::tempdir()?;
     let output = Command::new(program("reeve")?)
         .args(["demo", "--patients", "50", "--clinic"])
@@ -59,7 +59,10 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     ensure!(text.contains(" migrated, 0 failed"), "{text}");
     ensure!(text.contains("write downtime") && text.contains(": 0 acknowledged rows lost"), "{text}");
     let mut shown = output.stdout.iter().chain(&output.stderr);
-    ensure!(!shown.any(|byte| b"\x1b\r".contains(byte)), "a spinner or a colour off a terminal: {text:?}");
+    ensure!(
+        !shown.any(|byte| b"\x1b\r".contains(byte)),
+        "a spinner or colour was printed without a terminal: {text:?}"
+    );
     let left = left_running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
 
@@ -73,7 +76,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
 fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     let home = tempfile::tempdir()?;
     let (_, tenants) = run_dev(reachable(&home)?, &[], &["tenant", "ls"])?;
-    ensure!(tenants.contains("cho-ray"), "the context leads nowhere: {tenants}");
+    ensure!(tenants.contains("cho-ray"), "the context does not reach the fleet: {tenants}");
     Ok(())
 }
 
@@ -121,7 +124,7 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
     Ok((banner, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
-/// The fleet's folder inside must be open to PostgreSQL's own user.
+/// Makes the folder traversable, because PostgreSQL's user must reach the fleet's folder inside it.
 fn reachable(home: &tempfile::TempDir) -> Result<&Path> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(home.path(), std::fs::Permissions::from_mode(0o755))?;

@@ -8,11 +8,11 @@ use reeve_chaos::probes::metrics::metric;
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, Node, until};
 
-/// States are compared only after many writes, which a busy machine takes more than a minute for.
+/// States are compared only after many writes, which can take more than a minute on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const FATAL: i32 = 70;
 
-/// A fleet where this node strays, and has ended for it.
+/// Starts a fleet in which this node diverges, and waits until the node has exited.
 async fn without(odd: u64) -> Result<Fleet> {
     let fleet = registry().node_env_of(odd, "REEVE_MUTANT", "stray_state").start().await?;
     let strayed = fleet.node(odd)?;
@@ -27,7 +27,7 @@ async fn without(odd: u64) -> Result<Fleet> {
     Ok(fleet)
 }
 
-/// Waits until one of those that remain says that nodes differed.
+/// Waits until one of the remaining nodes reports the divergence.
 async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
     until("the metric of it", TIMEOUT, async || {
         for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
@@ -45,7 +45,7 @@ async fn number(node: &Node, name: &str) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
+async fn diverged_node_is_stopped_and_refuses_to_restart() -> Result<()> {
     let fleet = without(3).await?;
     let strayed = fleet.node(3)?;
     strayed.start()?;
@@ -53,10 +53,10 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
     let log = std::fs::read_to_string(strayed.log())?;
     ensure!(
         log.contains("diverged.json prevents this node from starting"),
-        "its log does not say why it stays away"
+        "its log does not give the reason"
     );
     let others = fleet.nodes().iter().filter(|node| node.id() != 3);
-    ensure!(others.into_iter().all(|node| node.is_running()), "an innocent node ended");
+    ensure!(others.into_iter().all(|node| node.is_running()), "a healthy node exited");
     fleet.token(Role::Service, "without-it", "", &[]).await?;
     is_reported(&fleet, 3).await?;
     until("the leader to miss its voter", TIMEOUT, async || {
@@ -69,9 +69,9 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The first node leads at first.
+/// Node 1 is the initial leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_strays_tells_the_others_before_it_ends() -> Result<()> {
+async fn diverged_leader_notifies_the_others_before_it_exits() -> Result<()> {
     let fleet = without(1).await?;
     is_reported(&fleet, 1).await?;
     fleet.shutdown().await

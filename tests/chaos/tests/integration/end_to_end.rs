@@ -37,21 +37,21 @@ fn stale() -> Option<ReadLevel> {
     Some(ReadLevel { level: Some(Level::Stale(Default::default())) })
 }
 
-/// One fleet for all stories: starting one is most of their time.
+/// All steps share one fleet, because starting it takes most of the time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_tenants() -> Result<()> {
+async fn tenants_work_end_to_end() -> Result<()> {
     let small_snapshots = "[raft]\nsnapshot_entries = 60\ntrailing_entries = 10".parse()?;
     let fleet = cluster::builder().node_settings(small_snapshots).start().await?;
-    every_node_takes_orders_and_postgres_obeys(&fleet).await.context("every node takes orders")?;
-    a_request_happens_once(&fleet).await.context("a request happens once, whoever dies")?;
-    a_watch_goes_on_where_it_was(&fleet).await.context("a watch goes on where it was")?;
+    every_node_accepts_writes_that_reach_postgres(&fleet).await.context("every node accepts writes")?;
+    a_request_happens_once(&fleet).await.context("a request is applied once despite a kill")?;
+    a_watch_resumes_without_a_gap(&fleet).await.context("a watch resumes without a gap")?;
     services_notice_nothing(&fleet).await.context("services notice nothing")?;
-    a_node_that_was_away_catches_up(&fleet).await.context("a node that was away catches up")?;
-    a_tenant_leaves_without_a_trace(&fleet).await.context("a tenant leaves without a trace")?;
+    a_node_that_was_away_catches_up(&fleet).await.context("a restarted node catches up")?;
+    a_tenant_leaves_without_a_trace(&fleet).await.context("a deleted tenant leaves nothing behind")?;
     fleet.shutdown().await
 }
 
-async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()> {
+async fn every_node_accepts_writes_that_reach_postgres(fleet: &Fleet) -> Result<()> {
     let mut made = Vec::new();
     for (node, region) in fleet.nodes().iter().zip(REGIONS.iter().cycle()) {
         let slug = format!("by-n{}", node.id());
@@ -69,7 +69,7 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
         ensure!(&database == id && kinds == 2, "{slug}: {database} with {kinds} kinds");
     }
     service.close().await;
-    // A node that did not decide knows it too, when asked for the freshest.
+    // A linearizable read on any node sees it too.
     for node in fleet.nodes() {
         for (slug, id) in &made {
             let claim = Claim { kind: claim::Kind::Slug.into(), key: slug.clone() };
@@ -106,11 +106,11 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
     leader_killed::mend(fleet, dead).await
 }
 
-/// Deltas of one stream and of the next one, resumed after the leader's death, make every change once.
-async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
+/// A stream and its successor, resumed after the leader is killed, together deliver every change once.
+async fn a_watch_resumes_without_a_gap(fleet: &Fleet) -> Result<()> {
     let api = Api::connect(&fleet.addresses(), &fleet.enroll(Role::Service, "watcher", &[]).await?)?;
     let (mut after, mut seen) = (0, Vec::new());
-    // Whichever node answers may hear of the watcher itself a moment later.
+    // The node that answers may apply the watcher's enrollment a moment later.
     until("a first listing", TIMEOUT, async || {
         Ok(listen(&api, &mut after, &mut seen, async |_| Ok(true)).await?.then_some(()))
     })
@@ -135,7 +135,7 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
     };
     tokio::time::timeout(TIMEOUT, async {
         loop {
-            // The node behind the stream may be the one that died: resumed from the last revision heard.
+            // The stream may have been on the killed node, so resume after the last received revision.
             if let Ok(true) = listen(&api, &mut after, &mut seen, suspended).await {
                 return;
             }
@@ -150,7 +150,7 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
     leader_killed::mend(fleet, dead).await
 }
 
-/// Listens until enough was heard (true) or the stream ends (false); remembers where it stands.
+/// Reads until enough changes have arrived (true) or the stream ends (false), and tracks the last revision.
 async fn listen(
     api: &Api,
     after: &mut u64,
@@ -210,7 +210,7 @@ async fn more(served: &AtomicU64) -> Result<()> {
     .await
 }
 
-/// More happens than the log keeps, so that only a snapshot can bring the node up to date.
+/// Writes more entries than the log keeps, so that only a snapshot can bring the node up to date.
 async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
     const CHANGES: usize = 100;
     let leader = fleet.leader().await?.id();

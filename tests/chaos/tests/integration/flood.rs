@@ -14,21 +14,21 @@ use reeve_local::{Builder, Fleet, until};
 use tokio::sync::Mutex;
 use tonic::Request;
 
-/// Thousands of calls under way: so many connections, and so many calls on each.
+/// The number of connections. With `CALLS` calls on each, thousands of calls are in flight.
 const CONNECTIONS: usize = 40;
 const CALLS: usize = 60;
 const WRITES: usize = 40;
-/// Enough was refused to say that the bounds were reached.
+/// This many refusals show that the limits were reached.
 const REFUSED_MIN: u64 = 500;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// One flood at a time: each is meant to take all that a machine has.
+/// Runs one flood at a time, because each uses the whole machine.
 static SERIAL: Mutex<()> = Mutex::const_new(());
-/// What a node may come to hold under a flood.
+/// The limit for a node's resident memory during a flood.
 const RESIDENT_MAX: u64 = 512 << 20;
 
-/// As any admin asks: of the first node that answers. The flooded one may not, for it answers one caller after the other,
-/// and a new connection waits its turn among those of the same address, the flooder's.
+/// Reads the cluster from any node that answers. The flooded node may not: a new connection queues with the others from
+/// its address, which is also the flooder's.
 async fn cluster(admin: &Api) -> Result<GetClusterResponse> {
     until("a node to answer an admin", TIMEOUT, async || {
         let mut request = Request::new(GetClusterRequest::default());
@@ -59,7 +59,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
     let mut written = 0;
     let writing = async {
         while written < WRITES || flood.counts.refused.load(Relaxed) < REFUSED_MIN {
-            // As any admin beside a flood: the first answer may be that he should come back.
+            // Retry, because during a flood an admin may also be asked to back off.
             let name = format!("w-{written}");
             until("a change beside the flood", TIMEOUT, async || {
                 fleet.token(Role::Service, &name, "", &[]).await.map(Some)
@@ -79,9 +79,9 @@ async fn play(fleet: &Fleet) -> Result<()> {
         let (was, is) = ((before.term, before.leader_id), (after.term, after.leader_id));
         bail!(Violation(format!("(term, leader) was {was:?} and became {is:?}")));
     }
-    in_time.context("the writer waits without end")??;
+    in_time.context("the writes did not finish in time")??;
     ensure!(resident < RESIDENT_MAX, "node {} holds {resident} bytes", leader.id());
-    ensure!(counts.rude.load(Relaxed) == 0, "refusals that do not say when to come back");
+    ensure!(counts.rude.load(Relaxed) == 0, "some refusals had no retry delay");
     ensure!(counts.answered.load(Relaxed) > 0, "the flooder itself was never served");
     ensure!(counts.half_open.load(Relaxed) > 0, "no half-open connection was closed");
     for node in fleet.nodes() {
@@ -91,16 +91,16 @@ async fn play(fleet: &Fleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_leads_on_and_others_are_served_while_one_caller_floods_it() -> Result<()> {
+async fn leader_stays_and_serves_others_while_one_client_floods_it() -> Result<()> {
     let _lock = SERIAL.lock().await;
-    // Other tests may want the same cores: a heartbeat may be a little late here.
+    // Use the WAN profile, because other tests share the cores and may delay a heartbeat.
     let fleet = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan").start().await?;
     play(&fleet).await?;
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> Result<()> {
+async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Result<()> {
     let _lock = SERIAL.lock().await;
     let fleet = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan").start().await?;
     let flooder = fleet.enroll(Role::Operator, "flooder", &[]).await?;
@@ -123,7 +123,7 @@ async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> 
     for flood in floods {
         let counts = flood.end().await;
         println!("{counts:?}");
-        ensure!(counts.rude.load(Relaxed) == 0, "refusals that do not say when to come back");
+        ensure!(counts.rude.load(Relaxed) == 0, "some refusals had no retry delay");
     }
     fleet.node(dead)?.start()?;
     fleet.wait_whole().await?;
@@ -131,8 +131,8 @@ async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> 
     fleet.shutdown().await
 }
 
-/// The check is checked: it shows what the thread of its own is for. Calls are planted that keep a thread to themselves, so
-/// that it is the flood and not the machine that decides.
+/// Shows why consensus has its own thread, by running without it. The mutant makes calls block their thread, so that
+/// the result depends on the flood and not on the machine's speed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_heartbeats_wait_behind_calls_is_found() -> Result<()> {
     let _lock = SERIAL.lock().await;
@@ -143,7 +143,7 @@ async fn a_leader_whose_heartbeats_wait_behind_calls_is_found() -> Result<()> {
         .start()
         .await?;
     match play(&fleet).await {
-        Ok(()) => bail!("a flood kept no heartbeat from running"),
+        Ok(()) => bail!("the flood did not delay any heartbeat"),
         Err(found) if is_broken(&found) => println!("{found:#}"),
         Err(unplayed) => return Err(unplayed),
     }

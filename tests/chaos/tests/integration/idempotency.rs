@@ -15,12 +15,13 @@ const REGIONS: usize = 60;
 const FAULTS: [Fault; 3] =
     [Fault::Kill(KillTarget::Leader), Fault::Pause(NodeRole::Leader), Fault::Isolate(NodeRole::Leader)];
 const HURT: Duration = Duration::from_millis(900);
-/// So short that many an answer is not waited for; each try waits a little longer, so that a slow machine ends as well.
+/// The first timeout, which is so short that many responses are lost. It grows with each attempt, so that a slow
+/// machine finishes too.
 const IMTIMEOUT: Duration = Duration::from_millis(40);
 const MORE: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Asks a node after the other until one answers, and once more after that: the answer must be a yes each time.
+/// Sends one request to the nodes in turn until it has succeeded twice. It must never fail with ALREADY_EXISTS.
 async fn create(apis: &[Api], name: &str) -> Result<()> {
     let order = CreateRegionRequest {
         request_id: request_id(),
@@ -37,7 +38,7 @@ async fn create(apis: &[Api], name: &str) -> Result<()> {
             match api.groups().create_region(request).await {
                 Ok(_) => yes += 1,
                 Err(status) if status.code() == Code::AlreadyExists => {
-                    bail!("{name} was made, and its maker is told that somebody else made it")
+                    bail!("{name} was created, but its retry was not deduplicated")
                 }
                 Err(_) => {}
             }
@@ -50,7 +51,7 @@ async fn create(apis: &[Api], name: &str) -> Result<()> {
     tokio::time::timeout(TIMEOUT, asking).await.with_context(|| format!("{name} was never made"))?
 }
 
-/// Makes regions while the leader is hurt, and counts what there is.
+/// Creates regions while faults hit the leader, and then counts them.
 async fn play(world: &mut ChaosFleet) -> Result<()> {
     let apis: Vec<Api> = world.fleet.nodes().iter().map(|node| node.api()).collect();
     let making = async {
@@ -69,23 +70,23 @@ async fn play(world: &mut ChaosFleet) -> Result<()> {
     made.and(hurt)?;
     let listed = world.fleet.api().groups().list_regions(ListRegionsRequest::default()).await?;
     let there = listed.into_inner().regions.len();
-    ensure!(there == REGIONS, "{there} regions of {REGIONS} are there");
+    ensure!(there == REGIONS, "{there} of {REGIONS} regions exist");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_done_once_and_its_maker_is_told_so_each_time() -> Result<()> {
+async fn change_is_applied_once_and_every_retry_succeeds() -> Result<()> {
     let mut world = ChaosFleet::start(registry(), SEED).await?;
     play(&mut world).await?;
     world.shutdown().await
 }
 
-/// The check is checked: nodes that forget whom they answered are found.
+/// The test above must detect nodes that forget request ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registry_that_forgets_requests_is_found() -> Result<()> {
     let mutants = registry().node_env("REEVE_MUTANT", "forget_request");
     let mut world = ChaosFleet::start(mutants, SEED).await?;
     let found = play(&mut world).await.err().context("it was not noticed")?;
-    ensure!(found.to_string().contains("somebody else"), "{found:#}");
+    ensure!(found.to_string().contains("not deduplicated"), "{found:#}");
     world.shutdown().await
 }

@@ -21,7 +21,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 const ANCHORS: usize = 2;
 const TELLERS: [&str; 3] = ["an", "binh", "chi"];
 
-/// What goes on beside the faults.
+/// The workload that runs during the faults.
 #[derive(Default)]
 struct Load {
     is_over: AtomicBool,
@@ -30,7 +30,7 @@ struct Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promises_hold_while_things_break() -> Result<()> {
+async fn invariants_hold_under_faults() -> Result<()> {
     let fleet = cluster::start().await?;
     let recorder = Recorder::default();
     let anchors = anchors(&fleet, &recorder).await?;
@@ -67,7 +67,7 @@ async fn promises_hold_while_things_break() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Mutants in PostgreSQL itself: a right across and an orphan, which the promises must see there.
+/// Plants a cross-tenant grant and an orphan role in PostgreSQL, and checks that the invariants detect them.
 async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     let postgres = fleet.postgres("vn-1")?;
     let grant = "DO $$ DECLARE one text; other text; BEGIN
@@ -76,14 +76,14 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     END $$";
     postgres.ask("postgres", grant).await?;
     let seen = no_role_crosses::observe(fleet, history).await?;
-    ensure!(no_role_crosses::verify(history, &seen).is_err(), "a role granted across is not noticed");
+    ensure!(no_role_crosses::verify(history, &seen).is_err(), "a cross-tenant grant is not detected");
     postgres.ask("postgres", "CREATE ROLE t_ffffffffffff NOLOGIN").await?;
     let seen = operations_end::observe(fleet).await?;
     ensure!(operations_end::verify(history, &seen).is_err(), "an orphan role is not noticed");
     Ok(())
 }
 
-/// Tenants that are there all along, whose services may never fail.
+/// Creates tenants that exist for the whole run, and whose services must never fail.
 async fn anchors(fleet: &Fleet, recorder: &Recorder) -> Result<Vec<String>> {
     let stories: Vec<_> =
         (0..ANCHORS).map(|n| TenantLifecycle::new(fleet.api(), recorder, "anchor", n)).collect();
@@ -91,7 +91,7 @@ async fn anchors(fleet: &Fleet, recorder: &Recorder) -> Result<Vec<String>> {
     Ok(stories.into_iter().map(|story| story.slug).collect())
 }
 
-/// One life after the other, until it is over; every third tenant leaves again.
+/// Runs tenant lifecycles one after another until the load stops. Every third tenant is deleted.
 async fn tell(fleet: &Fleet, recorder: &Recorder, teller: &str, load: &Load) -> Result<()> {
     for n in 0.. {
         if load.is_over.load(Ordering::Relaxed) {
@@ -125,7 +125,7 @@ async fn break_things(fleet: &Fleet, load: &Load) -> Result<()> {
     progress(load).await
 }
 
-/// An agent dies at this step of an onboarding of its own; a step may be over sooner than one can look.
+/// Starts an onboarding and kills the agent at this step. The step may finish before it is observed.
 async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
     const TRIES_MAX: usize = 5;
     let agent = fleet.agent("vn-1")?;
@@ -142,7 +142,7 @@ async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
     Ok(())
 }
 
-/// Until services and tellers have both gone on.
+/// Waits until both the services and the lifecycle clients have made progress.
 async fn progress(load: &Load) -> Result<()> {
     let (served, stories) = (load.served.load(Ordering::Relaxed), load.stories.load(Ordering::Relaxed));
     until("services and stories to go on", TIMEOUT, async || {
@@ -153,7 +153,7 @@ async fn progress(load: &Load) -> Result<()> {
     .await
 }
 
-/// Fences a group while every node is asked at every level.
+/// Fences a group while every node is resolved at every read level.
 async fn fence(
     fleet: &Fleet,
     recorder: &Recorder,

@@ -12,7 +12,7 @@ use reeve_local::{Fleet, Node, ProxyMode, fake_agent, tenants, until};
 use tonic::{Code, Request, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// What needs the others is given up soon; what a node can say alone comes on a slow machine, too.
+/// A short timeout for reads that need other nodes. Local reads get a long one, so that they succeed on a slow machine.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 const ISOLATED_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -53,7 +53,7 @@ async fn read_freshness(node: &Node, level: Level) -> Result<Freshness, Status> 
     Ok(answer.freshness.unwrap_or_default())
 }
 
-/// What a new watcher is told before it is refused: nothing that it could take for news.
+/// Checks that a new watch delivers only stale bookmarks before it is refused.
 async fn watch(node: &Node, after_revision: u64) -> Result<()> {
     let request = WatchRequest { after_revision, ..Default::default() };
     let began = node.api().resolver().watch(request).await;
@@ -70,9 +70,9 @@ async fn watch(node: &Node, after_revision: u64) -> Result<()> {
                                 "a bookmark: {response:?}"
                             );
                         }
-                        other => bail!("after {after_revision} a watcher was told {other:?}"),
+                        other => bail!("after {after_revision} a watcher received {other:?}"),
                     },
-                    Ok(None) => bail!("after {after_revision} a watch ended without a word"),
+                    Ok(None) => bail!("after {after_revision} a watch ended without an error"),
                     Err(refused) => break refused,
                 }
             }
@@ -85,7 +85,7 @@ async fn watch(node: &Node, after_revision: u64) -> Result<()> {
     Ok(())
 }
 
-/// Lists until the listing is whole; its revision.
+/// Reads a complete listing, and returns its revision.
 async fn list(node: &Node) -> Result<Option<u64>> {
     let mut stream = match node.api().resolver().watch(WatchRequest::default()).await {
         Ok(stream) => stream.into_inner(),
@@ -100,7 +100,7 @@ async fn list(node: &Node) -> Result<Option<u64>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
+async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
@@ -111,7 +111,7 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
     let known = resolve(node, Level::Linearizable(Default::default())).await?;
     ensure!(!known.stale && known.staleness.is_some(), "before: {known:?}");
 
-    // It starts again, and every link to the others is cut; callers still reach it.
+    // Restart it with all links to other nodes cut. Clients still reach it.
     node.kill9()?;
     let (out, back) = (format!("n{}->", node.id()), format!("->n{}", node.id()));
     let hops = fleet.hops();
@@ -137,13 +137,13 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
                 Err(status) => {
                     let info = reeve_proto::error::info(&status);
                     match info.reason {
-                        // Nobody said anything in time.
+                        // The call timed out.
                         ErrorReason::Unspecified => {
                             let silent = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
                             ensure!(silent.contains(&status.code()), "{level:?}: {status}");
                         }
                         ErrorReason::NoLeader | ErrorReason::NotCaughtUp => {}
-                        // A no is an answer, too.
+                        // A refusal is a response too, and must be flagged.
                         ErrorReason::TenantNotFound | ErrorReason::TenantNotServing => {
                             answered += 1;
                             let flag = info.metadata.get("stale").map(String::as_str);
@@ -155,7 +155,7 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
             }
         }
     }
-    ensure!(answered >= 3, "only {answered} answers: that shows little");
+    ensure!(answered >= 3, "only {answered} calls were answered, too few to check");
     watch(node, 0).await?;
     watch(node, first.revision).await?;
 

@@ -16,13 +16,13 @@ use reeve_chaos::violation::is_broken;
 use reeve_local::Builder;
 
 const SEED: u64 = 7;
-/// Of the plain faults, so many in an order that the seed draws; the scenarios play each of them.
+/// The number of plain faults to draw with the seed. The scenarios cover all of them.
 const FAULTS: usize = 9;
-/// A fault that shows by chance is given so many chances.
+/// The maximum number of rounds for detecting a mutant that shows only by chance.
 const ROUNDS_MAX: u64 = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registers_are_as_one_copy_while_the_nodes_are_hurt() -> Result<()> {
+async fn registers_stay_linearizable_under_faults() -> Result<()> {
     let mut faults = PLAIN.to_vec();
     faults.shuffle(&mut StdRng::seed_from_u64(SEED));
     faults.truncate(FAULTS);
@@ -35,10 +35,10 @@ async fn registers_are_as_one_copy_while_the_nodes_are_hurt() -> Result<()> {
     world.shutdown().await
 }
 
-/// A round as `make chaos` plays them, with what no other test plays between other faults. They are named and not drawn:
-/// it takes as long each time, and goes on meaning the same when there are more kinds.
+/// A round like those of `make chaos`, with faults that no other test combines. They are listed instead of drawn, so
+/// that the test's duration and meaning do not change when new faults are added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registers_are_as_one_copy_in_a_round_with_a_flipped_bit_and_an_upgrade() -> Result<()> {
+async fn registers_stay_linearizable_in_a_round_with_a_flipped_bit_and_an_upgrade() -> Result<()> {
     let faults = [
         Fault::Kill(KillTarget::Leader),
         Fault::FlipBit,
@@ -48,8 +48,8 @@ async fn registers_are_as_one_copy_in_a_round_with_a_flipped_bit_and_an_upgrade(
     round::play(&faults, SEED, Path::new(env!("CARGO_TARGET_TMPDIR"))).await
 }
 
-/// Plays on nodes with a planted fault until a promise breaks, in what clients were told or in the nodes' States.
-/// A play that breaks off for another cause shows nothing, and fails.
+/// Runs rounds with an injected bug until the history or the nodes' states violate an invariant. A round that fails for
+/// another reason fails the test.
 async fn must_be_noticed(nodes: Builder, mutant: &str, faults: &[Fault]) -> Result<()> {
     let mut world = ChaosFleet::start(nodes.node_env("REEVE_MUTANT", mutant), SEED).await?;
     let mut registers = registers(&world).await?;
@@ -59,7 +59,7 @@ async fn must_be_noticed(nodes: Builder, mutant: &str, faults: &[Fault]) -> Resu
             continue;
         };
         if !is_broken(&found) {
-            return Err(found.context(format!("{mutant}: round {round} could not be played")));
+            return Err(found.context(format!("{mutant}: round {round} could not finish")));
         }
         println!("{mutant}: round {round}\n{found:#}");
         return world.shutdown().await;
@@ -67,22 +67,22 @@ async fn must_be_noticed(nodes: Builder, mutant: &str, faults: &[Fault]) -> Resu
     bail!("{mutant} was not noticed in {ROUNDS_MAX} rounds")
 }
 
-/// Nobody stands for election because a word is late: neither on slow links nor on a slow machine.
+/// Uses the WAN profile, so that neither slow links nor a slow machine triggers an election.
 fn patient() -> Builder {
     registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_reads_its_own_copy_is_found() -> Result<()> {
+async fn a_node_that_skips_the_read_index_is_found() -> Result<()> {
     must_be_noticed(patient(), "read_without_index", &[Fault::SlowEverybody]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revision_that_a_new_leader_gives_again_is_found() -> Result<()> {
+async fn a_revision_that_a_new_leader_reuses_is_found() -> Result<()> {
     must_be_noticed(registry(), "reuse_revision", &[Fault::Kill(KillTarget::Leader)]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_calls_its_view_younger_than_it_is_is_found() -> Result<()> {
+async fn a_node_that_understates_its_staleness_is_found() -> Result<()> {
     must_be_noticed(registry(), "understate_age", &[Fault::Cut(NodeRole::Follower)]).await
 }

@@ -14,7 +14,7 @@ use reeve_local::Fleet;
 const ROW: &str = "written before the cut";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
+async fn acknowledged_writes_survive_a_power_cut() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let start = || cluster::builder().dir(folder.path().join("fleet")).start();
     let recorder = Recorder::default();
@@ -27,7 +27,7 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
         let sql = "INSERT INTO note (hospital, text) VALUES ($1, $2)";
         sqlx::query(sql).bind(slug).bind(ROW).execute(&pool(&fleet, slug).await?).await?;
     }
-    // In the middle of one more onboarding, which must end all the same.
+    // Cut the power during one more onboarding, which must still finish.
     let order = reeve_local::tenants::order("late", &domain("late"), REGIONS[0], cluster::CHANNEL);
     let late = reeve_local::tenants::create(fleet.api(), order).await?;
     drop(stories);

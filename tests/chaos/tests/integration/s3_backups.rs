@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const KEEP: usize = 3;
 const WRONG: &str = "the-key-of-another-store";
 
-/// With all the labels that they may have these are more than 8 MiB: a backup of them goes up in two parts.
+/// With the maximum labels, this many tenants exceed 8 MiB, so their backup is uploaded in two parts.
 const MANY: usize = 640;
 
 /// A fleet, and the store that its backups go to.
@@ -53,7 +53,7 @@ impl BackupFixture {
         Ok(all.into_iter().filter(|name| name.ends_with(end)).collect())
     }
 
-    /// Waits until a backup was kept that was not there before.
+    /// Waits until a backup is stored that is newer than those in `before`.
     async fn one_more(&self, before: &BTreeSet<String>) -> Result<()> {
         until("one more backup", TIMEOUT, async || {
             let newest = self.named(".kept")?.pop_last();
@@ -62,9 +62,9 @@ impl BackupFixture {
         .await
     }
 
-    /// Waits until nothing half done is left, and no more is kept than was asked for.
+    /// Waits until no partial upload is left, and old backups are pruned.
     async fn tidy(&self) -> Result<()> {
-        until("a tidy shelf", TIMEOUT, async || {
+        until("old backups and uploads to be removed", TIMEOUT, async || {
             let (marks, files) = (self.named(".kept")?, self.named(".snapshot")?);
             let is_tidy = marks.len() <= KEEP + 1 && files.len() <= marks.len() + 1;
             Ok((is_tidy && self.server.uploads().is_empty()).then_some(()))
@@ -72,7 +72,7 @@ impl BackupFixture {
         .await
     }
 
-    /// The newest backup below the URL, read whole with the settings of a node.
+    /// Verifies the newest backup in the store, using a node's settings.
     async fn verify(&self) -> Result<serde_json::Value> {
         let output = self.registry(&["snapshot", "verify", "--file", "s3://backups/reeve"]).await?;
         ensure!(output.status.success(), "{}", output_text(&output));
@@ -87,7 +87,7 @@ impl BackupFixture {
         Ok(tokio::task::spawn_blocking(move || command.output()).await??)
     }
 
-    /// No node wrote a key down.
+    /// Checks that no node logged a key.
     fn hush(&self) -> Result<()> {
         for node in self.fleet.nodes() {
             let log = std::fs::read_to_string(node.log())?;
@@ -110,7 +110,7 @@ async fn node_stats(node: &Node) -> Result<Vitals> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_leader_keeps_the_backup_that_a_dead_one_had_begun() -> Result<()> {
+async fn next_leader_stores_the_backup_that_a_killed_one_had_begun() -> Result<()> {
     let ground = BackupFixture::start(1_000).await?;
     ground.one_more(&BTreeSet::new()).await?;
     ground.fleet.token(Role::Service, "kept", "", &[]).await?;
@@ -148,7 +148,7 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
     let dead = ground.fleet.leader().await?.id();
     ground.fleet.node(dead)?.kill9()?;
     ground.server.heal();
-    ensure!(!ground.server.uploads().is_empty(), "the upload was given up in time");
+    ensure!(!ground.server.uploads().is_empty(), "the upload was aborted before the kill");
     ground.one_more(&ground.named(".kept")?).await?;
     let text = ground.verify().await?;
     ensure!(text["inside"]["node"].as_u64() != Some(dead), "{text}");
@@ -159,7 +159,7 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
     ground.hush()
 }
 
-/// Brings many tenants on the roll, and nobody who would do anything for them.
+/// Creates many tenants with large labels, without real databases.
 async fn fill(fleet: &Fleet) -> Result<()> {
     // A group without heartbeats takes no tenants.
     let _agent = fake_agent::region(fleet, "vn", 1).await?;
@@ -174,7 +174,7 @@ async fn fill(fleet: &Fleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_place() -> Result<()> {
+async fn paused_leader_that_resumes_its_upload_overwrites_no_backup() -> Result<()> {
     let ground = BackupFixture::start(20_000).await?;
     ground.one_more(&BTreeSet::new()).await?;
     let rule = Rule::first(1, "PUT", ".snapshot", Fault::Stall { after: 1_000 });
@@ -183,7 +183,7 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
         .await?;
     let old = ground.fleet.leader().await?;
     old.pause();
-    // The next one keeps the backup of the same time, and the old one goes on with its own.
+    // The new leader stores the backup for the same period, and then the old one resumes its upload.
     ground.one_more(&ground.named(".kept")?).await?;
     old.resume();
     until("an old leader that knows it was too late", TIMEOUT, async || {
@@ -194,14 +194,14 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     ground.one_more(&ground.named(".kept")?).await?;
     let written = ground.server.written();
     let mut marks = written.iter().filter(|(key, _)| key.ends_with(".kept"));
-    ensure!(marks.all(|(_, times)| *times == 1), "a mark was written over: {written:?}");
+    ensure!(marks.all(|(_, times)| *times == 1), "a marker was overwritten: {written:?}");
     ground.tidy().await?;
     ground.verify().await?;
     ground.hush()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_key_is_told_by_every_node_and_needs_no_restart() -> Result<()> {
+async fn wrong_key_is_reported_by_every_node_and_fixed_without_a_restart() -> Result<()> {
     let ground = BackupFixture::start(1_000).await?;
     ground.one_more(&BTreeSet::new()).await?;
     std::fs::write(ground.server.secret_key_file(), WRONG)?;

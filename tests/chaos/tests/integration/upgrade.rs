@@ -32,7 +32,7 @@ fn at_new() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_last() -> Result<()> {
+async fn rolling_upgrade_loses_nothing_and_new_commands_wait_for_the_last_node() -> Result<()> {
     let fleet = old().start().await?;
     let mut registers = Registers::make(&fleet, REGISTERS).await?;
     registers.begin(&fleet).await?;
@@ -78,7 +78,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn until_the_version_rises_the_way_back_is_open() -> Result<()> {
+async fn downgrade_works_until_the_cluster_version_rises() -> Result<()> {
     let fleet = old().start().await?;
     let steady = SteadyWorkload::begin(&fleet)?;
     for (id, release) in [(1, NEW), (2, NEW), (2, OLD), (1, OLD)] {
@@ -92,7 +92,7 @@ async fn until_the_version_rises_the_way_back_is_open() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_the_version_rose_an_old_program_stays_out() -> Result<()> {
+async fn old_program_is_rejected_after_the_cluster_version_rises() -> Result<()> {
     let fleet = old().start().await?;
     for id in 1..=3 {
         change(&fleet, id, NEW).await?;
@@ -104,7 +104,7 @@ async fn once_the_version_rose_an_old_program_stays_out() -> Result<()> {
     node.set_env(RELEASE, &OLD.to_string());
     let at_new = at_new();
     let why = [at_new.as_str(), PROGRAM, "install the program"];
-    // Twice: it says the same each time, and nothing of its folder is the worse for it.
+    // Start it twice: the error must be the same, and its folder must not be harmed.
     for _ in 0..2 {
         node.start()?;
         gives_up(node, &why).await?;
@@ -116,7 +116,7 @@ async fn once_the_version_rose_an_old_program_stays_out() -> Result<()> {
     let (addresses, too_old) = (fleet.addresses(), reeve_domain::Versions { min: 1, max: OLD });
     let joined =
         reeve_client::join::join_node(&addresses, &token, &own, "127.0.0.1:1", "127.0.0.1:2", too_old);
-    let refused: Error = joined.await.err().context("an old program was let in")?;
+    let refused: Error = joined.await.err().context("an old program was allowed to join")?;
     ensure!(refused.reason() == Some(ErrorReason::ProgramVersionUnfit), "{refused}");
 
     change(&fleet, 2, NEW).await?;
@@ -124,9 +124,9 @@ async fn once_the_version_rose_an_old_program_stays_out() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The same through a snapshot: the log that raised it is gone.
+/// The log entry that raised the version is compacted, so the node learns the version from its snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
+async fn old_program_is_also_stopped_by_a_snapshots_version() -> Result<()> {
     let settings = toml::toml! {
         [raft]
         snapshot_entries = 20
@@ -137,7 +137,7 @@ async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
     let node = fleet.node(3)?;
     let snapshots = node.data_dir().join("snapshots");
     let mut written = 0;
-    until("a snapshot behind the raise", TIMEOUT, async || {
+    until("a snapshot after the version rose", TIMEOUT, async || {
         written += 1;
         create_region(fleet.api(), &format!("next-{written}")).await?;
         let made = std::fs::read_dir(&snapshots)?.count();
@@ -183,7 +183,7 @@ async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<
 
 /// The index of audit records is buffered in memory, and written in pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_a_kill_took_from_the_index_are_found() -> Result<()> {
+async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     let fleet = registry().start().await?;
     for number in 0..100 {
         create_region(fleet.api(), &format!("r-{number}")).await?;
@@ -200,17 +200,17 @@ async fn records_that_a_kill_took_from_the_index_are_found() -> Result<()> {
         })
         .await?;
         let damage = metric(node, "reeve_data_damage_last_timestamp_seconds{part=\"archive\"}").await?;
-        ensure!(damage == "0", "node {} takes a crash for damage", node.id());
+        ensure!(damage == "0", "node {} reports a crash as damage", node.id());
     }
     fleet.shutdown().await
 }
 
-/// The third node comes back behind the others' logs, takes a snapshot of theirs in, and then starts from it. The cluster
-/// version that it has then.
+/// Makes the third node fall behind the others' logs, install their snapshot, and restart from it. Returns its cluster
+/// version.
 async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
     const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
     let node = fleet.node(3)?;
-    // The others let go of their logs when their snapshots are written, which nobody waits for.
+    // The others purge their logs only after a background snapshot, so repeat with more writes if needed.
     for writes in (1..).map(|time| 60 * time) {
         node.stop().await?;
         for _ in 0..writes {
@@ -230,7 +230,7 @@ async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
     Ok(cluster(node).await?.cluster_version)
 }
 
-/// The check is checked: readers find a node that does not ask how far the others are.
+/// The readers must detect a node that skips the read index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     const ENOUGH: usize = 20_000;
@@ -239,7 +239,7 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
         .node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
         .start()
         .await?;
-    // It shows when a read comes between an acknowledgement and what this node hears of it: one of them hears late.
+    // The bug shows only if a read arrives before the node has learned of a commit, so delay one follower's links.
     let leader = fleet.leader().await?.id();
     let late = leader % 3 + 1;
     fleet.hops().set_between(leader, late, ProxyMode::Delay(BETWEEN));
@@ -254,7 +254,7 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The check is checked: a leader that raises the version alone leaves the others behind, and is found.
+/// The version check must detect a leader that raises the cluster version before the others support it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "raise_alone").start().await?;
@@ -262,7 +262,7 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     let mut watching = watch(&fleet, &old_left, &is_over);
     change(&fleet, 1, NEW).await?;
     let order = TransferLeaderRequest { to_node_id: 1, ..Default::default() };
-    // It may lead already.
+    // Node 1 may already be the leader.
     let leader = fleet.leader().await?;
     if leader.id() != 1 {
         leader.api().cluster().transfer_leader(order).await?;
@@ -284,9 +284,9 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// What the gate prevents: two nodes of the new release write what the third cannot read.
+/// Shows what the version gate prevents: two nodes of the new release commit an entry that the third cannot read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_meets_an_unknown_command_stops_and_goes_on_once_it_is_upgraded() -> Result<()> {
+async fn node_stops_at_an_unknown_command_and_continues_once_upgraded() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "skip_version_gate").start().await?;
     for id in [1, 2] {
         change(&fleet, id, NEW).await?;
@@ -298,7 +298,7 @@ async fn a_node_that_meets_an_unknown_command_stops_and_goes_on_once_it_is_upgra
         until("another leader", TIMEOUT, async || Ok((fleet.leader().await?.id() != 3).then_some(())))
             .await?;
     }
-    // Those who can read it refuse it all the same: it came too early.
+    // The upgraded nodes still reject the command when applying it, because the cluster version is too low.
     let refused = create_region(&new.api(), "next-too-early").await.err();
     ensure!(refused.as_ref().and_then(reason) == Some(ErrorReason::ClusterVersionTooLow), "{refused:?}");
     let why = ["log entry ", "command Rehearse", PROGRAM, "does not know", "install the program"];

@@ -19,19 +19,19 @@ use crate::chaos_fleet::ChaosFleet;
 use crate::invariants::audit_chain_whole;
 use crate::mixed_version::{NEW, RELEASE};
 
-/// The node that founded the cluster. It never joined, so `join` would not know it again.
+/// The node that bootstrapped the cluster. It is never damaged, because `join` would not recognize its folder.
 const FOUNDER: u64 = 1;
 
-/// False when no further node was planned for: a damaged one may need a new id.
+/// Returns false if no spare node is left, since a damaged node may need a new id.
 pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);
     }
-    // When everybody votes, any one of them can be missed.
+    // Wait until all nodes vote, so that any one of them may fail.
     world.fleet.wait_whole().await?;
     let others = world.others(FOUNDER);
-    let id = *others.choose(&mut world.chance).context("nobody can be missed")?;
-    // One draw, however many files there are: what is drawn after it stays the same.
+    let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
+    // Use one draw regardless of the number of files, so that later random choices stay reproducible.
     let mut chance = StdRng::seed_from_u64(world.chance.random());
     let node = world.fleet.node(id)?;
     node.stop().await?;
@@ -48,23 +48,24 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
         let output = std::fs::read_to_string(node.log())?.split_off(before);
         ensure!(output.contains(&name), "node {id} does not name {name}: {output}");
         let new = come_back(world, id).await;
-        let new = new.with_context(|| format!("node {id}, which a bit of {name} kept out"))?;
+        let new =
+            new.with_context(|| format!("node {id}, which did not start after a bit of {name} flipped"))?;
         println!("node {id} came back as node {new} after a bit of {name} flipped");
     }
     audit_chain_whole::hold(&world.fleet).await?;
     Ok(true)
 }
 
-/// Flips one of the bits that are written in a folder, and says in which file.
+/// Flips a random bit in the used part of a file in this folder, and returns the file.
 fn flip_any(folder: &Path, chance: &mut StdRng) -> Result<PathBuf> {
     let files = written(folder)?;
-    let file = files.choose(chance).context("nothing is written there")?;
+    let file = files.choose(chance).context("the folder contains no data")?;
     let at = chance.random_range(0..used(file)?);
     flip(file, at, chance.random_range(0..8))?;
     Ok(file.clone())
 }
 
-/// Every file in a folder, and in those below it, that holds more than zeros.
+/// Every file below a folder that contains a non-zero byte.
 fn written(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -79,13 +80,13 @@ fn written(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The bytes of a file up to the last that is not zero.
+/// The length of a file without its trailing zeros.
 pub fn used(path: &Path) -> Result<usize> {
     let bytes = std::fs::read(path)?;
     Ok(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1))
 }
 
-/// In place: the file may be in use.
+/// Flips a bit in place, because the file may be in use.
 pub fn flip(path: &Path, at: usize, bit: usize) -> Result<()> {
     let file = File::options().read(true).write(true).open(path);
     let (file, mut byte) = (file.with_context(|| path.display().to_string())?, [0]);
@@ -93,9 +94,9 @@ pub fn flip(path: &Path, at: usize, bit: usize) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ 1 << bit], at as u64)?)
 }
 
-/// Brings a damaged node back as a new one, and says which. The fleet knows its nodes by the ids that were planned, so
-/// the folder is carried to the place of the next one. There `join` must refuse it, for it is no new node, and `rejoin`
-/// takes it.
+/// Brings a damaged node back under a new id, and returns that id. The fleet assigns folders by planned id, so the
+/// node's folder is first copied to that of the next spare. `join` must refuse this used folder, and `rejoin` must
+/// accept it.
 async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     let fleet = &mut world.fleet;
     let dir = fleet.dir().to_owned();
@@ -104,7 +105,7 @@ async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     let next = next.context("no id is left")?;
     run(Command::new("cp").arg("-a").args([home(damaged), home(next)]))?;
     let refused = fleet.add_node().await.err();
-    let refused = refused.with_context(|| format!("node {damaged} joined once more"))?;
+    let refused = refused.with_context(|| format!("`join` accepted the folder of node {damaged}"))?;
     if !refused.to_string().contains("could not join") {
         return Err(refused);
     }
@@ -120,7 +121,7 @@ async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     Ok(next)
 }
 
-/// Runs the one command, and gives back what it says. The token that `join` was given is not spent.
+/// Runs `rejoin` and returns its output. It uses the token that the refused `join` left unused.
 async fn rejoin(node: &Node) -> Result<String> {
     let mut command = tokio::process::Command::new(registry_program()?);
     command
@@ -128,7 +129,7 @@ async fn rejoin(node: &Node) -> Result<String> {
         .arg(node.config())
         .args(["rejoin", "--token-file"])
         .arg(node.config().with_file_name("token"))
-        // Either release may have it: the new one knows both versions.
+        // Run as the new release, which supports both cluster versions.
         .env(RELEASE, NEW.to_string());
     let ended = command.kill_on_drop(true).output().await?;
     let output = [ended.stdout, ended.stderr].concat();

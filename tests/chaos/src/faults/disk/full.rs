@@ -12,11 +12,11 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 /// Big enough for what a test writes.
 const NODE_MEGABYTES: u32 = 48;
-/// Less than the reserve of such a disk (an eighth of it), and enough to go on writing for a while.
+/// Free space below the disk's reserve (an eighth of its size), but enough to keep writing for a while.
 pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
 
-/// Fills a node's disk for a while. False when it has none of its own.
+/// Fills a node's disk for a while. Returns false if the node has no small disk.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: std::time::Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let Some(disk) = world.disks.get(&id) else {
@@ -28,18 +28,18 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: std::time::Dura
     Ok(true)
 }
 
-/// A file system in memory at a data folder; it ends with this value.
+/// A tmpfs mounted at a data folder until this value is dropped.
 pub struct SmallDisk {
     at: PathBuf,
 }
 
 impl SmallDisk {
-    /// Moves the data of a node that does not run to a disk of its own. It takes root.
+    /// Moves a stopped node's data to its own small disk. Needs root.
     pub fn below(node: &Node) -> Result<SmallDisk> {
         move_below(node, |at| SmallDisk::mount(at, NODE_MEGABYTES))
     }
 
-    /// The same for any folder that no process uses.
+    /// Moves any unused folder to its own small disk.
     pub fn at(dir: &Path, megabytes: u32) -> Result<SmallDisk> {
         move_folder(dir, |at| SmallDisk::mount(at, megabytes))
     }
@@ -51,7 +51,7 @@ impl SmallDisk {
         Ok(SmallDisk { at })
     }
 
-    /// Fills it until no more than so many bytes are free.
+    /// Fills the disk until at most `left` bytes are free.
     pub fn fill(&self, left: u64) -> Result<()> {
         let mut file = File::create(self.filler())?;
         while self.free()? > left {
@@ -61,7 +61,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space that `fill` used.
     pub fn clear(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.filler())?)
     }
@@ -78,14 +78,14 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a node may still run on it.
+        // Unmount lazily, because a node may still be using it.
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.at)) {
             eprintln!("{} stays mounted: {error:#}", Path::display(&self.at));
         }
     }
 }
 
-/// Puts the data of a node that does not run on what is made at its folder.
+/// Moves a stopped node's data onto the disk that `make` mounts at its folder.
 pub(crate) fn move_below<D>(node: &Node, make: impl FnOnce(PathBuf) -> Result<D>) -> Result<D> {
     ensure!(!node.is_running(), "node {} runs", node.id());
     move_folder(node.data_dir(), make)
@@ -98,7 +98,7 @@ fn move_folder<D>(dir: &Path, make: impl FnOnce(PathBuf) -> Result<D>) -> Result
     std::fs::create_dir(&at)?;
     let disk = make(at.clone())?;
     run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(&at))?;
-    // What only the copy has in memory is nothing that the node wrote and flushed.
+    // Flush the copy, because the node had flushed the original data.
     run(Command::new("sync").arg("--file-system").arg(&at))?;
     std::fs::remove_dir_all(aside)?;
     Ok(disk)

@@ -10,13 +10,13 @@ use super::full::{self, run};
 
 const SIZE: u64 = 96 << 20;
 
-/// A file system in a file at a node's data folder; it ends with this value.
+/// A loop-mounted file system at a node's data folder, until this value is dropped.
 pub struct LoopDisk {
     at: PathBuf,
     image: PathBuf,
 }
 
-/// Why no disk can be made so here; none when it can.
+/// Why this machine cannot create such a disk; `None` if it can.
 pub fn missing() -> Option<String> {
     let tried = || {
         let folder = tempfile::tempdir()?;
@@ -28,7 +28,7 @@ pub fn missing() -> Option<String> {
 }
 
 impl LoopDisk {
-    /// Moves the data of a node that does not run to a disk of its own. It takes root.
+    /// Moves a stopped node's data to its own loop disk. Needs root.
     pub fn below(node: &Node) -> Result<LoopDisk> {
         full::move_below(node, LoopDisk::make)
     }
@@ -41,16 +41,16 @@ impl LoopDisk {
         Ok(LoopDisk { at, image })
     }
 
-    /// From here on every write to it fails, through open files as well.
+    /// Makes every later write fail, including those through open files.
     pub fn abort(&self) -> Result<()> {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.at))
     }
 
-    /// As an operator does it once nobody uses it any more: looked through, and mounted again.
+    /// Checks the file system and mounts it again, as an operator would once it is no longer in use.
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.at))?;
         let checked = Command::new("e2fsck").args(["-y", "-f"]).arg(&self.image).output()?;
-        // 1: there was something, and it is mended.
+        // Exit code 1 means that errors were found and corrected.
         ensure!(
             checked.status.code().is_some_and(|code| code <= 1),
             "{}",
@@ -62,7 +62,7 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // Lazily: a node may still run on it.
+        // Unmount lazily, because a node may still be using it.
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.at)) {
             eprintln!("{} stays mounted: {error:#}", self.at.display());
         }

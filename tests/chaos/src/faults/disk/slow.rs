@@ -32,7 +32,7 @@ impl SlowDisks {
         Ok(disks)
     }
 
-    /// The fleet's disks are quick until [`SlowDisks::set_slow`].
+    /// Preloads the library in a fleet. Flushes are not delayed until [`SlowDisks::set_slow`].
     pub fn install(&self, builder: Builder) -> Builder {
         let library = self.library().display().to_string();
         builder.node_env("LD_PRELOAD", &library).agent_env("LD_PRELOAD", &library)

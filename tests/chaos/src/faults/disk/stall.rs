@@ -9,12 +9,12 @@ use crate::probes::strace::Trace;
 
 const STALL: &str = "inject=fdatasync:delay_enter=5000000";
 const SLOW: &str = "inject=fsync,fdatasync:delay_enter=300000";
-/// Shorter than one flush would show nothing.
+/// The minimum duration of the fault. A shorter one would have no visible effect.
 const LONG_MIN: Duration = Duration::from_secs(2);
 
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
-    let pid = world.fleet.node(id)?.pid().context("a dead node has no disk")?;
+    let pid = world.fleet.node(id)?.pid().context("the node is not running")?;
     let trace = Trace::attach(pid, "fdatasync", &["-e", STALL])?;
     tokio::time::sleep(long.max(LONG_MIN)).await;
     trace.end().map(drop)

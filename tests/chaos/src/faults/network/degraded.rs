@@ -1,8 +1,7 @@
 //! Makes links slow, lossy, frozen or half-open through the fault proxy.
 //!
-//! A stream of TCP cannot lose a byte and go on. A wire that loses packets shows itself as chunks that come late,
-//! with all that is behind them, and now and then as a broken connection: that is what is done here, on any machine.
-//! `packets` loses the packets themselves, where the kernel is ours.
+//! To an application, TCP packet loss appears as delayed data and occasionally as a broken connection. This module
+//! simulates that on any machine. `packet_loss` drops real packets, which needs root.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const SLOW: Duration = Duration::from_millis(40);
 const DISTANT: Duration = Duration::from_millis(500);
-/// One chunk in so many of a hundred is held up, as long as TCP waits before it sends again.
+/// Delays 5% of the chunks by about one TCP retransmission timeout.
 const STUTTER: ProxyMode = ProxyMode::Stutter { percent: 5, pause: Duration::from_millis(200) };
 const BREAK_EVERY: Duration = Duration::from_millis(400);
 
@@ -33,7 +32,7 @@ pub async fn distant_agents(world: &ChaosFleet, long: Duration) {
     world.fleet.hops().heal();
 }
 
-/// Chunks are held up on every link, and from time to time one node's connections break.
+/// Delays chunks on every link, and occasionally resets a node's connections.
 pub async fn stutter(world: &mut ChaosFleet, long: Duration) {
     let end = Instant::now() + long;
     while Instant::now() < end {
@@ -44,13 +43,13 @@ pub async fn stutter(world: &mut ChaosFleet, long: Duration) {
                 world.fleet.hops().set_around(&format!("n{}", node.id()), ProxyMode::Cut);
             }
         }
-        // The connections see it before the next word.
+        // Give the connections time to be reset before the next mode is set.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     world.fleet.hops().heal();
 }
 
-/// The connections that a node has are dead, and neither end is told; whoever dials anew gets through.
+/// Makes a node's open connections silently drop their data. New connections work.
 pub async fn half_open(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     world.fleet.hops().strand_around(&format!("n{id}"));
@@ -58,7 +57,7 @@ pub async fn half_open(world: &mut ChaosFleet, who: NodeRole, long: Duration) ->
     Ok(())
 }
 
-/// Nothing moves on a node's links, and nothing is refused.
+/// Freezes a node's links: no data is forwarded, and no connection is refused.
 pub async fn freeze(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Freeze);

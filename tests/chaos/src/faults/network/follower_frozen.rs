@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use reeve_local::{Fleet, ProxyMode};
 
-/// Freezes every link of one follower and gives back which.
+/// Freezes every link of one follower, and returns its id.
 pub async fn inject(fleet: &Fleet) -> Result<u64> {
     let leader = fleet.leader().await?.id();
     let follower = fleet.nodes().iter().map(|node| node.id()).find(|id| *id != leader);
@@ -12,7 +12,7 @@ pub async fn inject(fleet: &Fleet) -> Result<u64> {
     Ok(follower)
 }
 
-/// Lets everything flow again and waits until everybody votes.
+/// Heals all links, and waits until every node is a voter.
 pub async fn mend(fleet: &Fleet) -> Result<()> {
     fleet.hops().heal();
     fleet.wait_whole().await

@@ -2,8 +2,8 @@
 //!
 //! Dropping all of them simulates a lost host, which sends no reset and refuses no connection.
 //!
-//! Each link has a port of its own, that of its hop: whatever goes to it or comes from it can be lost. The rules are in
-//! a table that the kernel takes away with the program that made it, however this process ends.
+//! Each link has its own proxy port, so rules select links by port. The rules are in a table that the kernel removes
+//! when the `nft` process that owns it exits, even if this process is killed.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,19 +15,19 @@ use reeve_local::Fleet;
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// Of a hundred packets on every link, each way.
+/// The percentage of packets that are dropped on every link, in each direction.
 const LOST_PERCENT: u8 = 5;
 const ALL: u8 = 100;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Packets are lost for as long as this lives.
+/// Drops packets until this value is dropped.
 pub struct PacketLoss {
     table: String,
     nft: Child,
 }
 
-/// Why this machine loses no packets on demand; none when it can.
+/// Why this machine cannot drop packets; `None` if it can.
 pub fn missing() -> Option<String> {
     match PacketLoss::on(&BTreeSet::from([1]), 1) {
         Ok(_) => None,
@@ -36,7 +36,7 @@ pub fn missing() -> Option<String> {
 }
 
 impl PacketLoss {
-    /// So many of a hundred packets to these ports of the loopback and from them, each by chance. It takes root.
+    /// Randomly drops `percent` of the packets to and from these loopback ports. Needs root.
     fn on(ports: &BTreeSet<u16>, percent: u8) -> Result<PacketLoss> {
         let table = format!("reeve_{}", uuid::Uuid::new_v4().simple());
         let mut nft = Command::new("nft")
@@ -51,7 +51,7 @@ impl PacketLoss {
         let mut rules = format!("add table inet {table} {{ flags owner; }}\n");
         rules +=
             &format!("add chain inet {table} in {{ type filter hook input priority 0; policy accept; }}\n");
-        // nft takes no number that is above all that can be drawn.
+        // nft rejects `mod 100 < 100`, so omit the condition to drop all packets.
         let chance = match percent {
             ALL => String::new(),
             some => format!("numgen random mod {ALL} < {some} "),
@@ -76,7 +76,7 @@ impl PacketLoss {
         Ok(loss)
     }
 
-    /// How many were lost so far.
+    /// The number of packets dropped so far.
     pub fn lost(&self) -> u64 {
         let rules = self.rules().unwrap_or_default();
         let mut words = rules.split_whitespace();
@@ -96,14 +96,14 @@ impl PacketLoss {
     }
 }
 
-/// It ends at once when the kernel refuses what it asks.
+/// Whether nft is still running. It exits at once if the kernel rejects its request.
 fn is_there(nft: &Child) -> bool {
     std::path::Path::new(&format!("/proc/{}/fd/0", nft.id())).exists()
 }
 
 impl Drop for PacketLoss {
     fn drop(&mut self) {
-        // The end of its input is the end of the program, and of its table.
+        // Closing its input ends nft, which removes its table.
         drop(self.nft.stdin.take());
         if let Err(error) = self.nft.wait() {
             eprintln!("packets may go on being lost: {error}");
@@ -111,7 +111,7 @@ impl Drop for PacketLoss {
     }
 }
 
-/// The ports of the links for whose two ends this holds.
+/// The proxy ports of the links with an end that matches `is_meant`.
 fn ports(fleet: &Fleet, is_meant: impl Fn(&str) -> bool) -> Result<BTreeSet<u16>> {
     let mut ports = BTreeSet::new();
     for name in fleet.hops().names() {
@@ -119,19 +119,19 @@ fn ports(fleet: &Fleet, is_meant: impl Fn(&str) -> bool) -> Result<BTreeSet<u16>
         if is_meant(from) || is_meant(to) {
             let address = fleet.hops().get(name)?.address();
             let port = address.rsplit_once(':').map(|(_, port)| port.parse());
-            ports.insert(port.context("a hop without a port")??);
+            ports.insert(port.context("a proxy address has no port")??);
         }
     }
     Ok(ports)
 }
 
-/// Every packet to a node and from it is lost, its clients' too.
+/// Drops every packet to and from a node, including its clients'.
 pub fn lose_host(fleet: &Fleet, id: u64) -> Result<PacketLoss> {
     let host = format!("n{id}");
     PacketLoss::on(&ports(fleet, |end| end == host)?, ALL)
 }
 
-/// Some packets of every link are lost. False when this machine cannot lose any.
+/// Drops some packets on every link. Returns false if this machine cannot drop packets.
 pub async fn some(world: &mut ChaosFleet, long: Duration) -> Result<bool> {
     if missing().is_some() {
         return Ok(false);
@@ -142,18 +142,18 @@ pub async fn some(world: &mut ChaosFleet, long: Duration) -> Result<bool> {
     Ok(true)
 }
 
-/// A node's host is gone without a word, for a while, and comes back with nothing but its disk. False when this machine
-/// cannot play that.
+/// Simulates the silent loss of a node's host, and later restarts the node from its disk. Returns false if this machine
+/// cannot drop packets.
 pub async fn host(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     if missing().is_some() {
         return Ok(false);
     }
     let id = world.id(who).await?;
     let loss = lose_host(&world.fleet, id)?;
-    // What the kernel says for a process that has ended is lost as well.
+    // Kill it after the rules are in place, so that the kernel's resets are dropped too.
     world.fleet.node(id)?.kill9()?;
     tokio::time::sleep(long).await;
-    ensure!(loss.lost() > 0, "nobody missed node {id}");
+    ensure!(loss.lost() > 0, "no packet of node {id} was dropped");
     drop(loss);
     world.fleet.node(id)?.start()?;
     Ok(true)

@@ -11,7 +11,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const FLAP_EVERY: Duration = Duration::from_millis(100);
 
-/// From the other nodes, both ways.
+/// Cuts a node off from the other nodes, in both directions.
 pub async fn cut(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     apart(world, id, ProxyMode::Cut);
@@ -20,7 +20,7 @@ pub async fn cut(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Resul
     Ok(())
 }
 
-/// From everybody, clients too.
+/// Cuts a node off from the other nodes and from clients.
 pub async fn isolate(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Cut);
@@ -29,7 +29,7 @@ pub async fn isolate(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> R
     Ok(())
 }
 
-/// What other nodes say does not arrive; what it says does.
+/// Drops what the other nodes send to a node. Its own messages still arrive.
 pub async fn hears_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     for other in world.others(id) {
@@ -40,7 +40,7 @@ pub async fn hears_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration)
     Ok(())
 }
 
-/// What it says does not arrive at other nodes; what they say does.
+/// Drops what a node sends to the other nodes. Their messages still arrive.
 pub async fn reaches_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     for other in world.others(id) {
@@ -51,7 +51,7 @@ pub async fn reaches_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duratio
     Ok(())
 }
 
-/// The leader and one follower reach each other only through a third: neither hears of the other, both hear the third.
+/// Cuts the link between the leader and one follower. Both still reach the third node.
 pub async fn bridge(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     let leader = world.id(NodeRole::Leader).await?;
     let bridge = world.id(NodeRole::Follower).await?;
@@ -67,7 +67,7 @@ pub async fn bridge(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Its links to other nodes are cut and mended ten times a second.
+/// Cuts and heals a node's links to the other nodes ten times a second.
 pub async fn flap(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     let end = Instant::now() + long;

@@ -9,7 +9,7 @@ use reeve_local::{Agent, Fleet, tenants};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Kills the agent when the operation reaches a step, and follows the operation to its end.
-/// Gives back none when the step was over before anybody could look.
+/// Returns `None` if the step finished before the test could observe it.
 pub async fn inject(
     fleet: &Fleet,
     agent: &Agent,

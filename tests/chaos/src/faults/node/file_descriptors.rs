@@ -11,11 +11,11 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// The exit status of a node that ran out of disk space or file descriptors, and may be restarted.
 const TEMPORARY_FAILURE: i32 = 75;
 
-/// Returns whether the node exited, and was restarted. It does if it must open a file to change its log.
+/// Returns whether the node exited and was restarted, which happens if it must open a file to change its log.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;
-    let pid = node.pid().context("a dead node has no handles")?;
+    let pid = node.pid().context("the node is not running")?;
     let open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
     let pid = Pid::from_raw(pid);
     let before = rustix::process::getrlimit(Resource::Nofile);

@@ -11,14 +11,14 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 pub enum KillTarget {
     Leader,
     Follower,
-    /// The leader among them.
+    /// A majority that includes the leader.
     Majority,
     All,
 }
 
-/// What a word between two nodes takes: so little that nobody stands for election because of it.
+/// The delay between nodes. It is short enough not to trigger an election.
 const SLOW: Duration = Duration::from_millis(80);
-/// From a start until it is settled who leads, with words that take so long.
+/// How long after a restart a leader is established, with that delay.
 const SETTLED_MIN: Duration = Duration::from_secs(2);
 
 pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -> Result<()> {
@@ -34,7 +34,7 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     for id in &dead {
         world.fleet.node(*id)?.kill9()?;
     }
-    // Nothing is written while all are away: to wait would show nothing.
+    // With all nodes down nothing can be written, so waiting would test nothing.
     if crowd != KillTarget::All {
         tokio::time::sleep(long).await;
     }
@@ -44,9 +44,9 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     Ok(())
 }
 
-/// A follower is killed while the others go on, then they are killed, too. Who led comes back with the one that was away,
-/// and whoever else knows what was acknowledged last comes later. Words between the nodes take their time meanwhile:
-/// the two find out by and by what the log held, and clients, who are near, ask before that.
+/// Kills a follower, lets the others continue, and then kills them too. The old leader restarts with the outdated
+/// follower, and the nodes that also have the latest writes restart later. Messages between nodes are delayed
+/// meanwhile, so that clients send requests before the two have established what is committed.
 pub async fn all_to_rise_without_a_witness(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     let leader = world.id(NodeRole::Leader).await?;
     let away = world.id(NodeRole::Follower).await?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
-/// Gives back who died and who leads instead.
+/// Returns the ids of the killed leader and of the new one.
 pub async fn inject(fleet: &Fleet) -> Result<(u64, u64)> {
     let dead = fleet.leader().await?;
     dead.kill9()?;
@@ -12,7 +12,7 @@ pub async fn inject(fleet: &Fleet) -> Result<(u64, u64)> {
     Ok((dead.id(), new_leader))
 }
 
-/// Starts the dead node and waits until everybody votes again.
+/// Restarts the killed node, and waits until every node is a voter.
 pub async fn mend(fleet: &Fleet, dead: u64) -> Result<()> {
     fleet.node(dead)?.start()?;
     fleet.wait_whole().await

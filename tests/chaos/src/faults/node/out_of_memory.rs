@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use reeve_local::Node;
 
-/// Where the groups are: those of the first kind, and of the second.
+/// The root of memory cgroups in cgroup v1. `SECOND` is the root in v2.
 const FIRST: &str = "/sys/fs/cgroup/memory";
 const SECOND: &str = "/sys/fs/cgroup";
-/// What it may still take beside what it has. Both kinds count only what comes after a process was put in.
+/// How much more memory the node may use. Both versions count only memory allocated after the process joined.
 const LEFT_BYTES: u64 = 1 << 20;
 
-/// A group of one process; it ends with this value.
+/// A memory cgroup for one process, removed when this value is dropped.
 pub struct MemoryCgroup {
     group: PathBuf,
-    /// Where the kernel counts whom it ended.
+    /// The file in which the kernel counts OOM kills.
     counts: &'static str,
 }
 
-/// Why nothing can be taken from a process here; none when it can.
+/// Why this machine cannot limit a process's memory; `None` if it can.
 pub fn missing() -> Option<String> {
     MemoryCgroup::group().err().map(|why| format!("{why:#}"))
 }
@@ -33,28 +33,28 @@ impl MemoryCgroup {
         };
         let group = Path::new(root).join(name);
         std::fs::create_dir(&group)
-            .context("no group of memory can be made; that takes root, and no container")?;
+            .context("cannot create a memory cgroup; that needs root, outside a container")?;
         let made = MemoryCgroup { group, counts };
         std::fs::write(made.group.join(limit), LEFT_BYTES.to_string()).context("its limit cannot be set")?;
-        // Where there is swap, a process would be slow instead.
+        // Disable swap, or the process would only slow down.
         let swap = if is_first { "memory.swappiness" } else { "memory.swap.max" };
         std::fs::write(made.group.join(swap), "0").ok();
         Ok(made)
     }
 
-    /// From here on this node gets no more than a little.
+    /// Moves a node into a new cgroup that allows it little more memory.
     pub fn around(node: &Node) -> Result<MemoryCgroup> {
         let made = MemoryCgroup::group()?;
-        let pid = node.pid().context("a dead node needs no memory")?;
+        let pid = node.pid().context("the node is not running")?;
         std::fs::write(made.group.join("cgroup.procs"), pid.to_string())?;
         Ok(made)
     }
 
-    /// How many the kernel has ended here.
+    /// The number of OOM kills in this cgroup.
     pub fn ended(&self) -> Result<u64> {
         let counts = std::fs::read_to_string(self.group.join(self.counts))?;
         let line = counts.lines().find_map(|line| line.strip_prefix("oom_kill "));
-        let count = line.context("the kernel does not count whom it ends")?.trim();
+        let count = line.context("the kernel does not report OOM kills")?.trim();
         let count = count.parse()?;
         ensure!(count < 100, "{counts}");
         Ok(count)
@@ -63,7 +63,7 @@ impl MemoryCgroup {
 
 impl Drop for MemoryCgroup {
     fn drop(&mut self) {
-        // A group that still holds somebody cannot go, and goes with the machine.
+        // A cgroup that still has a process cannot be removed, and stays until a reboot.
         if let Err(error) = std::fs::remove_dir(&self.group) {
             eprintln!("{} stays: {error}", self.group.display());
         }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const RUNS: Duration = Duration::from_millis(5);
-/// Shorter than any patience of the others: it is slow, and not gone.
+/// The length of each pause. It is below the other nodes' timeouts, so the node seems slow and not dead.
 const STANDS: Duration = Duration::from_millis(45);
 
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {

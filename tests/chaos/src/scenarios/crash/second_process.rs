@@ -13,7 +13,7 @@ pub async fn play() -> Result<()> {
         tokio::try_join!(registry().nodes(1).start(), registry().nodes(1).cluster("other").start())?;
     let (mine, foreign) = (one.node(1)?, other.node(1)?);
     ended_with(&run(mine).await?, "another process uses")?;
-    ensure!(mine.is_running(), "the first one has ended");
+    ensure!(mine.is_running(), "the first process has exited");
     write(&one, "with-two").await?;
 
     mine.stop().await?;
@@ -34,7 +34,7 @@ pub async fn play() -> Result<()> {
     other.shutdown().await
 }
 
-/// Once more, beside the one that may run.
+/// Runs a second process with this node's configuration.
 async fn run(node: &Node) -> Result<Output> {
     let mut command = tokio::process::Command::new(registry_program()?);
     let command = command.arg("--config").arg(node.config()).arg("run");
@@ -48,8 +48,8 @@ fn ended_with(ended: &Output, why: &str) -> Result<()> {
     let output = [&ended.stdout[..], &ended.stderr[..]].concat();
     let output = String::from_utf8_lossy(&output);
     println!("{}", output.lines().last().unwrap_or_default());
-    ensure!(!ended.status.success(), "it ended as if all were well: {output}");
-    ensure!(output.contains(why), "{why:?} is missing in what it said: {output}");
+    ensure!(!ended.status.success(), "it exited successfully: {output}");
+    ensure!(output.contains(why), "{why:?} is missing in its output: {output}");
     Ok(())
 }
 

@@ -15,7 +15,7 @@ pub async fn play() -> Result<()> {
             ensure!(membership::replace(world, NodeRole::Leader).await?, "no node is left to be added");
             registers.meet(&world.fleet);
             let after = world.others(0);
-            ensure!(after.iter().max() > before.iter().max(), "an id came again: {before:?}, {after:?}");
+            ensure!(after.iter().max() > before.iter().max(), "an id was reused: {before:?}, {after:?}");
             ensure!(after.len() == before.len(), "{after:?}");
         }
         Ok(())

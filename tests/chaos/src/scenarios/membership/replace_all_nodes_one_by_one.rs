@@ -12,7 +12,7 @@ use crate::workloads::availability::AvailabilityWorkload;
 pub async fn play() -> Result<()> {
     let mut fleet = registry().start().await?;
     let (old, new) = (fleet.addresses(), fleet.future_addresses());
-    // The first to go is n1, and the first to come stands in for it.
+    // Pair each old node with its replacement: n1 is removed first, and the first spare replaces it.
     let lists: Vec<_> = old.into_iter().zip(new).map(|(old, new)| vec![old, new]).collect();
     let mut callers = AvailabilityWorkload::begin(&fleet, lists).await?;
     for gone in 1..=3 {

@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::faults::network::packet_loss;
 use crate::workloads::availability::AvailabilityWorkload;
 
-/// Past what a caller waits for a silent node, and past two elections.
+/// Longer than a client's timeout for a silent node, and than two elections.
 const LONG: Duration = Duration::from_secs(4);
 const CALLERS: usize = 3;
 
@@ -32,7 +32,7 @@ pub async fn play() -> Result<()> {
         callers.progress().await?;
         tokio::time::sleep(LONG).await;
         callers.progress().await?;
-        ensure!(loss.lost() > 0, "nobody missed node {gone}");
+        ensure!(loss.lost() > 0, "no packet of node {gone} was dropped");
         drop(loss);
         fleet.node(gone)?.start()?;
         fleet.wait_whole().await?;

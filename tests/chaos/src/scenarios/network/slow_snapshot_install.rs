@@ -14,13 +14,13 @@ use crate::nemesis::{play_while, registers};
 use crate::probes::metrics::metric;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Twice what the log keeps, and more.
+/// More than twice as many entries as the log keeps.
 const FAR: u64 = 100;
 const SNAPSHOT_ENTRIES: &str = "20";
 const TRAILING_ENTRIES: &str = "2";
-/// A snapshot needs a word there, one back and another one there; the log is cut every 20 entries.
+/// The link delay. A snapshot transfer takes three one-way trips, while the log is compacted every 20 entries.
 const SLOW: Duration = Duration::from_millis(250);
-/// Three elections.
+/// Three election timeouts.
 const STOPPED: Duration = Duration::from_millis(1_500);
 const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
 
@@ -36,7 +36,7 @@ pub async fn play() -> Result<()> {
         let before = applied(world).await?;
         node.kill9()?;
         goes_on(world, before + FAR).await?;
-        // Whatever it had when it died is not this far.
+        // Any snapshot that the node began before it was killed has a lower index than this.
         let before = before + FAR / 2;
         for other in world.others(id) {
             world.fleet.hops().set_between(id, other, ProxyMode::Delay(SLOW));
@@ -49,7 +49,7 @@ pub async fn play() -> Result<()> {
                 return Ok(None);
             }
             node.pause();
-            // It may have been whole by then.
+            // Check again, because the transfer may have completed before the pause.
             let is_half = is_coming(&snapshots, before)?;
             if is_half {
                 tokio::time::sleep(STOPPED).await;
@@ -59,7 +59,7 @@ pub async fn play() -> Result<()> {
         })
         .await?;
 
-        // The log that follows the first one is gone before it is through.
+        // The log after the first snapshot is compacted before that is installed, so a second one is needed.
         until("a second snapshot", TIMEOUT, async || Ok((taken_in(node).await? >= 2).then_some(()))).await?;
         let now = applied(world).await?;
         goes_on(world, now + FAR).await?;
@@ -71,7 +71,7 @@ pub async fn play() -> Result<()> {
     world.shutdown().await
 }
 
-/// How far the log has come.
+/// The leader's applied index.
 async fn applied(world: &ChaosFleet) -> Result<u64> {
     let mut leader = world.fleet.leader().await?.api().cluster();
     let request = GetClusterRequest::default();
@@ -82,7 +82,7 @@ async fn goes_on(world: &ChaosFleet, upto: u64) -> Result<()> {
     until("the others to go on", TIMEOUT, async || Ok((applied(world).await? >= upto).then_some(()))).await
 }
 
-/// Whether there is a draft of a snapshot that is newer than all that this node had: it comes from another one.
+/// Whether a partial snapshot is newer than anything that this node had, which means that it is being received.
 fn is_coming(snapshots: &Path, had: u64) -> Result<bool> {
     for entry in std::fs::read_dir(snapshots)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

@@ -20,7 +20,7 @@ pub async fn play() -> Result<()> {
     let played = play_while(&mut world, &mut registers, 22, async |world, _| {
         for who in [Leader, Follower] {
             let pids = pids(world);
-            // What is dialled anew needs a handle that is not there.
+            // Break the connections, because reconnecting needs new file descriptors.
             let id = world.id(who).await?;
             world.fleet.hops().strand_around(&format!("n{id}"));
             let was_restarted = file_descriptors::inject(world, who, LONG).await?;

@@ -33,7 +33,7 @@ pub async fn play() -> Result<()> {
             })
             .await?;
             ensure!(node.exit_code().is_none(), "it ended by itself: {:?}", node.exit_code());
-            ensure!(group.ended()? > 0, "somebody else has ended it");
+            ensure!(group.ended()? > 0, "it was not killed by the OOM killer");
             drop(group);
             node.start()?;
             world.fleet.wait_whole().await.context("when it has memory again")?;

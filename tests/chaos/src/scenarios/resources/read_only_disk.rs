@@ -13,7 +13,7 @@ use crate::faults::disk::read_only::{self, LoopDisk};
 use crate::nemesis::{play_while, registers};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How a node ends when it may not go on.
+/// The exit code of a fatal error.
 const FATAL: i32 = 70;
 
 pub async fn play() -> Result<()> {
@@ -41,9 +41,12 @@ pub async fn play() -> Result<()> {
             .await?;
             ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
             let output = std::fs::read_to_string(node.log())?.split_off(before);
-            // A flush that is under way hears of a failed write, and a later one of what the kernel made of it.
+            // A flush in progress fails with an I/O error, and a later one because the file system is read-only.
             let reasons = ["Read-only file system", "Input/output error"];
-            ensure!(reasons.iter().any(|reason| output.contains(reason)), "it does not say why: {output}");
+            ensure!(
+                reasons.iter().any(|reason| output.contains(reason)),
+                "its log does not give the reason: {output}"
+            );
             world.fleet.leader().await?;
             disks[0].mend()?;
             node.start()?;
@@ -58,7 +61,7 @@ pub async fn play() -> Result<()> {
     world.shutdown().await
 }
 
-/// Until this node leads.
+/// Transfers leadership to this node.
 async fn lead(fleet: &Fleet, id: u64) -> Result<()> {
     until("leadership to be handed over", TIMEOUT, async || {
         let leader = fleet.leader().await?;

@@ -13,7 +13,7 @@ use crate::nemesis::{play_while, registers};
 use crate::probes::memory::resident_bytes;
 
 const LONG: Duration = Duration::from_secs(4);
-/// What a node may come to hold meanwhile.
+/// The limit for a node's resident memory during the fault.
 const RESIDENT_MAX: u64 = 512 << 20;
 
 pub async fn play() -> Result<()> {

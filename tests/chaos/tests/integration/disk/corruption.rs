@@ -18,7 +18,7 @@ const DAMAGE: &str = "found damaged data on the disk";
 
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
-    // Two snapshots soon, and a log that reaches back to the older one.
+    // Take snapshots often, and keep a log that reaches back to the older one.
     let settings = toml::toml! {
         [raft]
         snapshot_entries = 20
@@ -70,7 +70,7 @@ async fn refuses(node: &Node, expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the program of a node beside it, with its configuration.
+/// Runs the registry program as a separate process, with a node's configuration.
 async fn run(fleet: &Fleet, node: u64, args: &[&str]) -> Result<Output> {
     let config = fleet.dir().join(format!("n{node}/registry.toml"));
     let mut command = Command::new(registry_program()?);
@@ -105,7 +105,7 @@ async fn same_everywhere(fleet: &Fleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_new_one() -> Result<()> {
+async fn node_with_a_damaged_log_stays_down_until_rejoin_gives_it_a_new_id() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "before", 30).await?;
     let victim = follower(&fleet).await?;
@@ -126,8 +126,8 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     let text = output_text(&done);
     ensure!(done.status.success(), "{text}");
     ensure!(text.contains(&format!("joined as node 4 (it was node {old})")), "{text}");
-    ensure!(!text.contains("remove-node"), "its old id is off the roll: {text}");
-    // Its configuration still says the old id.
+    ensure!(!text.contains("remove-node"), "the old id must already be removed: {text}");
+    // Its configuration still has the old id.
     victim.start()?;
     until("the new node among three voters", TIMEOUT, async || {
         let nodes = cluster(victim).await?.nodes;
@@ -145,13 +145,13 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     ensure!(kept.len() == 1 && kept[0].join("wal").is_dir(), "{kept:?}");
     ensure!(
         kept[0].join("owner.json").exists() && kept[0].join("node.key").exists(),
-        "the evidence is not whole"
+        "the quarantine folder is incomplete"
     );
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
+async fn damaged_archive_is_repaired_from_the_other_nodes() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "w", 40).await?;
     let victim = follower(&fleet).await?;
@@ -168,13 +168,13 @@ async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
         let text = log(victim)?.split_off(before);
         noticed += usize::from(text.contains(DAMAGE) && text.contains("archive/sled/"));
     }
-    ensure!(noticed > 0, "no flip was noticed: all of them hit what nobody needs?");
+    ensure!(noticed > 0, "no flip was detected; all of them may have hit unused data");
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_that_rots_while_its_node_runs_is_named_and_fetched_again() -> Result<()> {
+async fn block_corrupted_at_run_time_is_reported_and_fetched_again() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "w", 40).await?;
     audit_chain_whole::hold(&fleet).await?;
@@ -189,19 +189,19 @@ async fn a_block_that_rots_while_its_node_runs_is_named_and_fetched_again() -> R
     fleet.wait_whole().await?;
     audit_chain_whole::hold(&fleet).await?;
     let aside = files(victim.data_dir(), |name| name.starts_with("archive.aside"))?;
-    ensure!(aside.is_empty(), "one block cost all of the archive");
+    ensure!(aside.is_empty(), "the whole archive was set aside because of one block");
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> Result<()> {
+async fn large_archives_open_in_the_background_without_losing_records() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "before", 30).await?;
     for node in fleet.nodes() {
         node.stop().await?;
     }
     for node in fleet.nodes() {
-        // Room that nothing was written to.
+        // Enlarge the file with unused space.
         let db = node.data_dir().join("archive/sled/db");
         std::fs::File::options().write(true).open(db)?.set_len(129 << 20)?;
         node.start()?;
@@ -218,7 +218,7 @@ async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() -> Result<()> {
+async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "w", 60).await?;
     let victim = follower(&fleet).await?;
@@ -226,13 +226,13 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     let whole = || files(&folder, |name| !name.contains('.'));
     until("two snapshots", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
 
-    // While it runs, the scrub finds it, and another one is made.
+    // While the node runs, the scrub finds the damage, and a new snapshot is written.
     let newest = whole()?.pop().context("no snapshot")?;
     let middle = std::fs::metadata(&newest)?.len() as usize / 2;
     flip(&newest, middle, 3)?;
     until("a snapshot in place of the damaged one", TIMEOUT, async || {
         let aside = files(&folder, |name| name.ends_with(".damaged"))?.len();
-        // The newest, unless one that was under way came before the damage was found.
+        // The replacement may have the same index, or a later one if a snapshot was already in progress.
         Ok((aside == 1 && whole()?.pop() >= Some(newest.clone())).then_some(()))
     })
     .await?;
@@ -244,9 +244,12 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     ensure!(parts == ["snapshots"], "{parts:?}");
     let text = log(victim)?;
     let named = newest.file_name().context("a name")?.to_string_lossy().into_owned();
-    ensure!(text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"), "it is not named");
+    ensure!(
+        text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"),
+        "the log does not name the damaged snapshot"
+    );
 
-    // At a start, an older one is used.
+    // At startup, the node falls back to an older snapshot.
     write(&fleet, "more", 60).await?;
     until("two snapshots again", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
     victim.stop().await?;
@@ -261,9 +264,9 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     fleet.shutdown().await
 }
 
-/// The files whose every bit decides who a node is: a start on a flipped one names it, or nothing is changed by it.
+/// Flips every bit of the files that hold a node's id. The node must refuse to start, and name the file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
+async fn flipped_bit_in_a_node_id_file_is_reported_with_the_file_name() -> Result<()> {
     let fleet = registry().nodes(2).start().await?;
     let node = fleet.node(2)?;
     node.stop().await?;
@@ -278,7 +281,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
     }
     std::fs::write(&file, whole)?;
 
-    // Its configuration says the id that it had before it came back as a new one.
+    // Simulate a node that has rejoined, and whose configuration still has its former id.
     let former = node.data_dir().join("former_ids.json");
     std::fs::write(&former, "[7]")?;
     let had_seven = ["--set", "node_id=7", "run"];
@@ -297,7 +300,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> Result<()> {
+async fn another_clusters_folder_and_a_second_process_are_rejected() -> Result<()> {
     let fleet = registry().nodes(1).start().await?;
     let second = run(&fleet, 1, &["run"]).await?;
     let why = output_text(&second);
@@ -311,7 +314,7 @@ async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> R
     let folder = stranger.data_dir().display().to_string();
     let taken = run(&fleet, 1, &["--set", &format!("data_dir={folder}"), "run"]).await?;
     let why = output_text(&taken);
-    ensure!(!taken.status.success(), "it ran on a stranger's folder");
+    ensure!(!taken.status.success(), "it ran on another cluster's folder");
     ensure!(why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"), "{why}");
     stranger.start()?;
     other.wait_whole().await?;

@@ -11,13 +11,13 @@ use reeve_local::{Builder, Fleet, Node, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WRITES: usize = 40;
-/// A disk that takes its time: whoever does not wait for it is far ahead.
+/// The flush delay. A response that does not wait for the flush arrives much earlier.
 const SLOW: Duration = Duration::from_millis(20);
-/// So slow that an answer which does not wait comes first on any machine.
+/// A flush delay so long that a response that does not wait for it arrives first on any machine.
 const STANDSTILL: Duration = Duration::from_secs(2);
-/// How a node ends when it may not go on.
+/// The exit code of a fatal error.
 const FATAL: i32 = 70;
-/// And when it may be started again as it is.
+/// The exit code of a temporary failure, after which the node may be restarted.
 const FOR_NOW: i32 = 75;
 
 fn registry() -> Builder {
@@ -25,7 +25,7 @@ fn registry() -> Builder {
     Fleet::builder().regions(no_regions)
 }
 
-/// One that has made a snapshot before all `WRITES` are done.
+/// A registry that takes a snapshot before all `WRITES` are done.
 fn snapshotting() -> Builder {
     registry().node_settings(toml::toml! {
         [raft]
@@ -39,7 +39,7 @@ async fn write(fleet: &Fleet, name: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_answer_leaves_before_a_majority_has_flushed() -> Result<()> {
+async fn no_write_is_acknowledged_before_a_majority_has_flushed() -> Result<()> {
     let fleet = registry().start().await?;
     let early = early_answers(&fleet, WRITES, SLOW).await?;
     ensure!(early == 0, "{early} of {WRITES} answers were early");
@@ -53,7 +53,7 @@ async fn a_node_that_answers_before_its_flush_is_found() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Writes one after the other and says how many were answered before two nodes had written and flushed their log.
+/// Makes sequential writes, and counts those acknowledged before two nodes had written and flushed their logs.
 async fn early_answers(fleet: &Fleet, writes: usize, flush: Duration) -> Result<usize> {
     let fault = format!("inject=fdatasync:delay_enter={}", flush.as_micros());
     let slow = ["-e", fault.as_str()];
@@ -86,13 +86,13 @@ fn has_flushed(calls: &[Syscall], sent: Micros, answered: Micros) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()> {
+async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "before").await?;
     let victim = fleet.leader().await?;
     let fault = ["-e", "inject=fdatasync:error=EIO"];
     let trace = Trace::attach(victim.pid().unwrap_or_default(), "fdatasync", &fault)?;
-    // The others take over, and nothing that was answered is lost.
+    // The others take over, and no acknowledged write is lost.
     for n in 0..5 {
         write(&fleet, &format!("while-{n}")).await?;
     }
@@ -110,21 +110,21 @@ async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_of_the_archives_blocks_that_fails_is_not_tried_again_and_no_record_is_lost() -> Result<()> {
-    // No snapshot is due: it ends at once.
+async fn failed_archive_block_flush_is_not_retried_and_loses_no_record() -> Result<()> {
+    // The node exits at once, although no snapshot is due.
     let failed = fail_archive(registry(), "blocks", "fdatasync:error=EIO").await?;
     ensure!(failed.is_once(FATAL, "Input/output error"), "{failed:?}");
     Ok(())
 }
 
-/// As a volume says it that was promised more room than there is. What was to be written is given up all the same.
+/// A thin-provisioned volume reports ENOSPC at flush time. The kernel drops the pending writes in that case too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_of_the_archives_index_that_finds_no_room_is_not_tried_again_nor_believed() -> Result<()> {
-    // sled asks first, and we ask behind it.
+async fn archive_index_flush_without_space_is_not_retried_and_drops_the_page_cache() -> Result<()> {
+    // sled flushes with the first call, and the registry follows with the second.
     for call in ["sync_file_range", "fdatasync"] {
         let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
         ensure!(failed.is_once(FOR_NOW, "No space left"), "{call}: {failed:?}");
-        ensure!(failed.is_forgotten, "{call}: the next process would read what the disk lacks");
+        ensure!(failed.is_forgotten, "{call}: the next process would read cached pages that are not on disk");
     }
     Ok(())
 }
@@ -137,11 +137,11 @@ async fn a_flush_that_is_tried_again_is_found() -> Result<()> {
     Ok(())
 }
 
-/// What a node did whose flushes of a file failed.
+/// How a node reacted when its flushes of a file failed.
 #[derive(Debug)]
 struct FlushFailure {
     tries: usize,
-    /// The kernel was told to forget what it holds of the file.
+    /// Whether the node evicted the file from the page cache.
     is_forgotten: bool,
     status: Option<i32>,
     fatal_message: String,
@@ -155,8 +155,8 @@ impl FlushFailure {
     }
 }
 
-/// Fails the flushes of one file of a follower's archive until the node ends, or has given two snapshots up. Then it is
-/// started again, and must have every record.
+/// Fails the flushes of one file of a follower's archive, until the node exits or two snapshots have failed. The node
+/// is then restarted, and must have every record.
 async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<FlushFailure> {
     let fleet = registry.start().await?;
     let leader = fleet.leader().await?.id();
@@ -193,13 +193,13 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_folder_was_lost_or_rolled_back_stays_away() -> Result<()> {
+async fn node_with_a_lost_or_rolled_back_folder_refuses_to_start() -> Result<()> {
     let fleet = registry().start().await?;
     let leader = fleet.leader().await?.id();
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let data = victim.data_dir();
 
-    // Its log is as it was some writes ago; it has voted and promised since then.
+    // Roll its log back by a few writes, which it has already acknowledged.
     victim.stop().await?;
     let older = tempfile::tempdir()?;
     copy(&data.join("wal"), &older.path().join("wal"))?;
@@ -215,12 +215,12 @@ async fn a_node_whose_folder_was_lost_or_rolled_back_stays_away() -> Result<()> 
     put_back(&older.path().join("wal"), &data.join("wal"))?;
     refuses(victim, "rolled back").await?;
 
-    // With its own log it is welcome again.
+    // With its current log, it starts again.
     put_back(&newer.path().join("wal"), &data.join("wal"))?;
     victim.start()?;
     fleet.wait_whole().await?;
 
-    // All of it is gone but its name.
+    // Delete everything except its node id.
     victim.kill9()?;
     for entry in std::fs::read_dir(data)? {
         let path = entry?.path();
@@ -236,22 +236,23 @@ async fn a_node_whose_folder_was_lost_or_rolled_back_stays_away() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_was_put_back_as_a_whole_takes_nothing_acknowledged_away() -> Result<()> {
-    put_back_as_a_whole(registry()).await
+async fn restoring_an_old_copy_of_a_nodes_folder_loses_no_acknowledged_write() -> Result<()> {
+    restore_an_old_copy_of_a_folder(registry()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_believes_its_folder_alone_is_found() -> Result<()> {
+async fn a_node_that_trusts_its_restored_folder_is_found() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "believe_folder");
-    let noticed = put_back_as_a_whole(planted).await.err();
+    let noticed = restore_an_old_copy_of_a_folder(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
     ensure!(noticed.as_ref().is_some_and(|message| message.contains("is gone")), "{noticed:?}");
     Ok(())
 }
 
-/// All of a node's folder is as it was, its durable mark included: it agrees with itself. What was acknowledged since
-/// is on the node that is down; the third was away meanwhile, and only remembers how far the other two had been.
-async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
+/// Restores an old copy of a node's entire folder, including its durable mark, so the folder is self-consistent. The
+/// writes acknowledged since then exist only on a node that is down. The third node missed them, and only remembers how
+/// far the other two logs had been.
+async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     let fleet = registry.start().await?;
     let up = fleet.leader().await?;
     let others: Vec<_> = fleet.nodes().iter().filter(|node| node.id() != up.id()).collect();
@@ -288,7 +289,7 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
         if make_region(third, &format!("probe-{tries}")).await.is_ok() {
             let there = regions(third).await?;
             let gone = acked.iter().find(|name| !there.contains(name));
-            ensure!(gone.is_none(), "{gone:?} is gone, which was acknowledged: {there:?}");
+            ensure!(gone.is_none(), "{gone:?} is gone, although it was acknowledged: {there:?}");
         }
         Ok((!victim.is_running()).then_some(()))
     })
@@ -338,7 +339,7 @@ async fn refuses(node: &Node, why: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits for the end of a node that nobody may start again as it is.
+/// Waits until a node exits with a fatal error.
 async fn ended(node: &Node) -> Result<()> {
     until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());

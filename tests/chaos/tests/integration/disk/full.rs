@@ -21,7 +21,7 @@ fn registry() -> Builder {
     with_snapshots_every(20_000)
 }
 
-/// Nobody but the disk may make a leader lose its place: not a machine that is slow for a moment, either.
+/// Uses the WAN profile, so that only the disk causes a leader change, and not a briefly slow machine.
 fn with_snapshots_every(entries: i64) -> Builder {
     let no_regions: [&str; 0] = [];
     let mut settings = toml::toml! {
@@ -41,7 +41,7 @@ async fn write(fleet: &Fleet, name: &str) -> Result<()> {
     fleet.token(Role::Service, name, "", &[]).await.map(drop)
 }
 
-/// Writes one after the other, and not one may fail.
+/// Writes until another node is the leader. No write may fail.
 async fn write_until_another_leads(fleet: &Fleet, than: &Node) -> Result<()> {
     let writing = async {
         for number in 0.. {
@@ -52,7 +52,7 @@ async fn write_until_another_leads(fleet: &Fleet, than: &Node) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(TIMEOUT, writing).await.context("nobody else leads")?
+    tokio::time::timeout(TIMEOUT, writing).await.context("no other node became the leader")?
 }
 
 /// A fleet whose nodes have a small disk each, in the order of the nodes.
@@ -87,11 +87,11 @@ async fn wait_for(node: &Node, name: &str, value: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselves() -> Result<()> {
+async fn writes_are_refused_while_a_majority_of_disks_is_full_and_resume_afterwards() -> Result<()> {
     let (fleet, disks) = on_small_disks(registry()).await?;
     write(&fleet, "before").await?;
 
-    // The leader's disk fills up: another one leads, and not one change fails.
+    // The leader's disk fills up: another node becomes the leader, and no write fails.
     let first = fleet.leader().await?;
     disks[first.id() as usize - 1].fill(NEARLY_FULL)?;
     write_until_another_leads(&fleet, first).await?;
@@ -105,7 +105,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     })
     .await?;
 
-    // A second one: changes are refused with their reason, reads go on, nobody ends.
+    // A second disk fills up: writes are refused with a reason, reads continue, and no node exits.
     let second = fleet.leader().await?;
     disks[second.id() as usize - 1].fill(NEARLY_FULL)?;
     let mut written = 0;
@@ -121,7 +121,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
         ensure!(node.is_running(), "node {} has ended", node.id());
     }
 
-    // Room again: it goes on without anybody's help, and all nodes come to the same.
+    // With free space, writes resume without intervention, and all nodes converge.
     disks[first.id() as usize - 1].clear()?;
     disks[second.id() as usize - 1].clear()?;
     until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
@@ -132,9 +132,9 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     fleet.shutdown().await
 }
 
-/// Not a byte is left, from one moment to the next, while snapshots are due all the time.
+/// The disks suddenly have no free byte left, while snapshots are constantly due.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_without_any_room_end_nobody() -> Result<()> {
+async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
     let (fleet, disks) = on_small_disks(with_snapshots_every(20)).await?;
     write(&fleet, "before").await?;
     let pids = || fleet.nodes().iter().map(|node| node.pid()).collect::<Vec<_>>();
@@ -175,13 +175,13 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
     })
     .await?;
     leader.resume();
-    ensure!(pids() == before, "a node has ended");
+    ensure!(pids() == before, "a node has exited");
 
     for disk in &disks {
         disk.clear()?;
     }
     until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
-    // A majority takes changes before the last has seen that there is room.
+    // A majority accepts writes before the last node has noticed its free space.
     for node in fleet.nodes() {
         wait_for(node, "reeve_disk_full", "0").await?;
     }
@@ -196,11 +196,11 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
         })
         .await?;
     }
-    ensure!(pids() == before, "a node has ended");
+    ensure!(pids() == before, "a node has exited");
     fleet.shutdown().await
 }
 
-/// The last entry in a node's snapshots.
+/// The log index of a node's newest snapshot.
 fn newest_snapshot(node: &Node) -> Result<u64> {
     let mut newest = 0;
     for entry in std::fs::read_dir(node.data_dir().join("snapshots"))? {
@@ -212,28 +212,28 @@ fn newest_snapshot(node: &Node) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_refused_has_not_happened_however_often_it_was_tried() -> Result<()> {
-    refused_is_refused(registry()).await
+async fn write_refused_for_a_full_disk_is_never_applied() -> Result<()> {
+    refused_writes_are_not_applied(registry()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_refuses_what_is_in_its_log_is_noticed() -> Result<()> {
+async fn a_leader_that_refuses_a_write_already_in_its_log_is_noticed() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "refuse_blindly");
-    let noticed = refused_is_refused(planted).await.err();
+    let noticed = refused_writes_are_not_applied(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
-    ensure!(noticed.as_ref().is_some_and(|message| message.contains("happened all the same")), "{noticed:?}");
+    ensure!(noticed.as_ref().is_some_and(|message| message.contains("but was applied")), "{noticed:?}");
     Ok(())
 }
 
-/// While the disks of a majority are full and the leader's is not, a change may be in its log that nobody else has.
-async fn refused_is_refused(registry: Builder) -> Result<()> {
+/// Fills all disks but the leader's. A write may then be only in the leader's log, and must not be reported as refused.
+async fn refused_writes_are_not_applied(registry: Builder) -> Result<()> {
     let (fleet, disks) = on_small_disks(registry).await?;
     let known = region("known");
     fleet.api().groups().create_region(known.clone()).await?;
     let full = full_but_for_the_leader(&fleet, &disks).await?;
     let mut refused = Vec::new();
     let mut number = 0;
-    // Some of them are in the log before the leader has heard of the others' disks.
+    // Some of these writes reach the log before the leader learns that the other disks are full.
     until("refusals", TIMEOUT, async || {
         number += 1;
         let names: Vec<String> = (0..4).map(|part| format!("late-{number}-{part}")).collect();
@@ -246,22 +246,22 @@ async fn refused_is_refused(registry: Builder) -> Result<()> {
         Ok((refused.len() >= 8).then_some(()))
     })
     .await?;
-    // What was carried out is known, and has the answer that it had.
+    // Retrying an applied request still returns its original response.
     let again = fleet.api().groups().create_region(known).await;
-    ensure!(again.is_ok(), "known was refused and happened all the same: {again:?}");
+    ensure!(again.is_ok(), "`known` was refused but was applied: {again:?}");
     for disk in full {
         disk.clear()?;
     }
     until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
     let made = regions(&fleet).await?;
     for name in refused {
-        ensure!(!made.contains(&name), "{name} was refused and happened all the same: {made:?}");
+        ensure!(!made.contains(&name), "{name} was refused but was applied: {made:?}");
     }
     nodes_agree::hold(&fleet).await?;
     fleet.shutdown().await
 }
 
-/// Leaves room on the leader's disk alone: it has to hear of the others'.
+/// Fills every disk except the leader's, so that the leader learns of the problem only from its followers.
 async fn full_but_for_the_leader<'a>(fleet: &Fleet, disks: &'a [SmallDisk]) -> Result<Vec<&'a SmallDisk>> {
     let leader = fleet.leader().await?.id();
     let others = (1..).zip(disks).filter(|(id, _)| *id != leader);
@@ -298,8 +298,7 @@ async fn regions(fleet: &Fleet) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_lost_nor_done_twice()
--> Result<()> {
+async fn agent_step_finished_while_disks_are_full_is_neither_lost_nor_repeated() -> Result<()> {
     let held = PausableFleet::in_fleet(registry()).await?;
     let fleet = &held.fleet;
     let disks = small_disks(fleet).await?;
@@ -327,9 +326,9 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
     let seen = seen.operation.context("no operation")?;
     let step = seen.steps.iter().find(|step| step.name == case.step);
     let state = step.map(v1::Step::state);
-    ensure!(state == Some(v1::step::State::Open), "it was written down: {seen:?}");
+    ensure!(state == Some(v1::step::State::Open), "the step was recorded despite the full disks: {seen:?}");
 
-    // Whoever is killed now has nothing in memory that matters.
+    // Killing the agent and the leader now must lose nothing.
     let agent = fleet.agent(AGENT)?;
     agent.kill9()?;
     let leader = fleet.leader().await?;
@@ -347,7 +346,7 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()> {
+async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Result<()> {
     let (fleet, disks) = on_small_disks(registry()).await?;
     let leader = fleet.leader().await?.id();
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
@@ -359,7 +358,7 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
     fleet.wait_whole().await?;
     ensure!(!ballast.exists(), "the ballast is still there");
     let seen = cluster(victim).await?;
-    ensure!(seen.applied_index > 0, "it knows nothing");
+    ensure!(seen.applied_index > 0, "the node has applied no entries");
     write(&fleet, "without-it").await?;
 
     disk.clear()?;
@@ -372,7 +371,7 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
 async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()> {
     let fleet = registry().start().await?;
     let slow = fleet.leader().await?;
-    // Whoever holds room there waits longer than this test does.
+    // Recreating the ballast blocks in `fallocate` for longer than this test runs.
     let flushes = ["-e", "inject=fdatasync:delay_enter=4000000"];
     let slow_fallocate = ["-e", "inject=fallocate:delay_enter=90000000"];
     let fault = [flushes, slow_fallocate].concat();

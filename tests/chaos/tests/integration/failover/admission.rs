@@ -191,7 +191,7 @@ pub async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<P
     PgConnection::connect_with(&login.clone().port(member.postgres().port())).await
 }
 
-/// The first login after the registry has named the server must succeed.
+/// Connects as soon as the registry names the server. The first login must succeed.
 async fn connect_once_named(
     fleet: &Fleet,
     member: &Agent,

@@ -47,7 +47,7 @@ async fn a_candidate_that_dies_after_its_promotion_is_superseded_and_rejoins() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_primary_and_a_standby_lost_only_a_returning_standby_or_a_person_ends_the_wait() -> Result<()> {
+async fn losing_primary_and_a_standby_blocks_until_the_standby_returns_or_an_operator_acts() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
     lose_two(&group, &primary).await?;
@@ -67,7 +67,7 @@ async fn with_primary_and_a_standby_lost_only_a_returning_standby_or_a_person_en
 /// Loses the primary and its first standby, and checks that the other is not promoted.
 async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     let standby = primary.standbys[0].name();
-    // Otherwise it might take the standby out of the quorum in time.
+    // Otherwise the primary might remove the standby from the quorum before it is lost.
     group.fleet.cut_from_registry(primary.name());
     group.fleet.lose_host(standby)?;
     group.fleet.lose_host(primary.name())?;

@@ -10,7 +10,7 @@ use reeve_local::ProxyMode;
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_agent_keeps_its_primary_and_a_dead_one_loses_it_to_the_guard() -> Result<()> {
+async fn restarted_agent_keeps_its_primary_and_the_guard_stops_that_of_a_dead_agent() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
     primary.agent.kill9()?;
@@ -32,7 +32,7 @@ async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -
     ensure!(!primary.is_running(), "the frozen PostgreSQL was not killed");
     primary.agent.postgres().thaw();
 
-    // Now with its agent and its guard.
+    // Now also freeze its agent and its guard.
     group.sampler.use_synchronous_commits();
     let primary = group.recover().await?;
     group.fleet.freeze_host(primary.name())?;
@@ -42,7 +42,7 @@ async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Result<()> {
-    /// Each way. A round trip then takes longer than the time between two renewals, so one is always under way.
+    /// The delay in each direction. A round trip then outlasts the renewal interval, so a renewal is always in flight.
     const DELAY: Duration = Duration::from_millis(300);
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;

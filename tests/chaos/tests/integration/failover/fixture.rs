@@ -35,7 +35,7 @@ pub struct LoadedGroup {
     failpoints: TempDir,
 }
 
-/// A primary, from the moment when its group was healthy.
+/// A group's primary, as recorded when the group was healthy.
 pub struct Primary {
     pub agent: Arc<Agent>,
     pub standbys: Vec<Arc<Agent>>,
@@ -147,7 +147,7 @@ impl LoadedGroup {
             agents.retain(|agent| members.iter().any(|member| member.name == agent.name()));
             let (mut primary, standbys): (Vec<_>, Vec<_>) =
                 agents.into_iter().partition(|agent| agent.name() == name);
-            let agent = primary.pop().context("the primary is no member")?;
+            let agent = primary.pop().context("the primary is not a member")?;
             let postmaster = agent.postgres().pid();
             let timeline = self.wait_write().await?;
             let acked = self.writers.acked();

@@ -22,7 +22,7 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
     overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
     held_replay_blocks_no_failover(&group).await.context("replay held up")?;
     hung_postmaster_is_replaced(&group).await.context("postmaster hung")?;
-    // Its commits wait for no standby, so it could write on a promoted one until the agent notices.
+    // The sampler's commits wait for no standby, so it could write on a promoted one until the agent notices.
     group.sampler.stop().await;
     promoted_standby_is_cloned(&group).await.context("promoted by hand")?;
     group.finish().await
@@ -64,7 +64,8 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Its sessions and standbys go on. The successor has replayed an unlogged sequence after its last restartpoint.
+/// Hangs only the postmaster, so sessions and standbys keep working. The successor has replayed an unlogged sequence
+/// after its last restartpoint.
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -154,7 +155,7 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
 
     // A promotion that the agent misses, and whose only trace is the timeline.
     group.recover().await?;
-    // Its commits wait for no standby, so it would write on the one that is promoted below.
+    // The sampler's commits wait for no standby, so it would write on the one that is promoted below.
     group.sampler.stop().await;
     let marker = postgres.data_dir().join("from-before-the-promotion");
     fs::write(&marker, "")?;
@@ -241,7 +242,7 @@ async fn low_limits_are_raised(group: &LoadedGroup) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_room() -> Result<()> {
+async fn full_disk_loses_nothing_and_a_single_server_recovers_once_there_is_space() -> Result<()> {
     let group = LoadedGroup::start(builder().members(1)).await?;
     let member = group.fleet.members(GROUP).remove(0);
     let postgres = member.postgres();
@@ -251,7 +252,7 @@ async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_
     for restarts_agent in [false, true] {
         group.wait_write().await?;
         disk.fill(0)?;
-        // It first uses up the segments that it has recycled.
+        // PostgreSQL first uses up its recycled WAL segments.
         until("PostgreSQL to run out of space", TIMEOUT, async || {
             let next_segment = "SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()";
             Ok(postgres.ask("postgres", next_segment).await.err())
@@ -261,7 +262,7 @@ async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_
             group.fleet.lose_host(member.name())?;
             group.fleet.restore_host(member.name())?;
         }
-        // Lets starts fail for a while.
+        // Let its restarts fail for a while.
         tokio::time::sleep(Duration::from_secs(5)).await;
         disk.clear()?;
         group.wait_write().await.with_context(|| format!("agent restarted: {restarts_agent}"))?;

@@ -1,4 +1,4 @@
-//! Leases and rolling restarts on a registry of three nodes, with fake members that report what the test says.
+//! Leases and rolling restarts on a registry of three nodes, with fake members whose reports the test controls.
 
 use std::time::{Duration, Instant};
 
@@ -99,7 +99,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     })
     .await?;
 
-    // A follower asks the leader whose turn it is to restart.
+    // A follower asks the leader which member restarts next.
     let restart =
         v1::RestartGroupRequest { request_id: request_id(), group: GROUP.into(), ..Default::default() };
     fleet.api().groups().restart_group(restart).await?;
@@ -112,7 +112,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     };
     let wanted = scheduling_of(&two).await?;
     let early = until("a heartbeat", TIMEOUT, async || heartbeat(&one, 0).await.map(Some));
-    ensure!(early.await?.is_none(), "the primary was to restart before its standby");
+    ensure!(early.await?.is_none(), "the primary was asked to restart before its standby");
     until("a heartbeat", TIMEOUT, async || heartbeat(&two, wanted).await.map(Some)).await?;
     ensure!(scheduling_of(&one).await? == wanted);
 

@@ -17,7 +17,7 @@ use super::fixture::{LoadedGroup, Primary, TIMEOUT, builder, onboard_load_tenant
 async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> Result<()> {
     let mut group = LoadedGroup::start(builder()).await?;
 
-    // While the new member clones it.
+    // The primary dies while the new member clones it.
     let primary = group.recover().await?;
     let new = group.add_member("vn").await?;
     group
@@ -27,19 +27,19 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
         .await?;
     lose(&group, &primary).await?;
 
-    // When the registry has just put a new member into the quorum, which then needs two of four.
+    // It dies just after the registry has added a member to the quorum, which then needs two of four.
     let primary = group.recover().await?;
     let new = group.add_member("vn").await?;
     group.wait_member(new.name(), "to join the quorum", |member| member.in_quorum).await?;
     lose(&group, &primary).await?;
 
-    // Before it learns of a removal.
+    // It dies before it learns of a removal.
     let primary = group.recover().await?;
     group.fleet.cut_from_registry(primary.name());
     group.manage(Action::RemoveMember(primary.standbys[0].name().to_owned())).await?;
     lose(&group, &primary).await?;
 
-    // When it has just applied a removal, after which commits wait for one standby instead of two.
+    // It dies just after applying a removal, after which commits wait for one standby instead of two.
     let primary = group.recover().await?;
     let removed = primary.standbys[0].name();
     group.manage(Action::RemoveMember(removed.to_owned())).await?;
@@ -52,15 +52,15 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     group.finish().await
 }
 
-/// The primary may have changed since the group was last healthy, so this takes the one that writes now.
+/// Loses the current primary's host. That may not be the primary from when the group was last healthy.
 async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
     let now = group.sampler.samples().pop().map(|sample| sample.member);
     group.fleet.lose_host(now.as_deref().unwrap_or(earlier.name()))?;
     group.wait_write().await.map(drop)
 }
 
-/// With `REEVE_LAST_RELEASE_BIN_DIR`, the group is made by the programs in that folder. Without it, today's programs make
-/// it at the oldest cluster version.
+/// With `REEVE_LAST_RELEASE_BIN_DIR`, the programs in that folder create the group. Without it, the current programs
+/// create it at the oldest cluster version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() -> Result<()> {
     let current = Binaries::find()?;

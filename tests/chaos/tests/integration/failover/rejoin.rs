@@ -73,7 +73,8 @@ async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline(
     group.finish().await
 }
 
-/// Replaces the primary, and stalls its `pg_rewind` when that has begun to change files. Returns it and its source.
+/// Replaces the primary, and stalls its `pg_rewind` once that has begun to change files. Returns the old primary and
+/// the rewind's source.
 async fn stall_rewind(group: &LoadedGroup, table: &str) -> Result<(Primary, String)> {
     let old = group.recover().await?;
     diverge(group, &old).await?;
@@ -113,7 +114,7 @@ async fn a_primary_without_space_for_wal_is_replaced_and_rejoins_once_it_has_spa
     let primary = group.recover().await?;
 
     disk.fill(0)?;
-    // It first uses up the segments that it has recycled.
+    // PostgreSQL first uses up its recycled WAL segments.
     until("PostgreSQL to run out of space", TIMEOUT, async || {
         let next_segment = "SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()";
         let switched = member.postgres().ask("postgres", next_segment).await;

@@ -64,7 +64,7 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
     group.finish().await
 }
 
-/// On a fast link: a lease this short leaves no time for delay.
+/// Uses a fast link, because such a short lease leaves no time for delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
@@ -81,7 +81,7 @@ async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
     group.finish().await
 }
 
-/// A rewind or a clone takes minutes over this link.
+/// Waits for a rewind or a clone, which takes minutes over this link.
 async fn wait_rebuilt(group: &LoadedGroup) -> Result<()> {
     until("all standbys to stream", 5 * TIMEOUT, async || {
         group.fleet.wait_replicated(GROUP).await.map(|_| Some(()))

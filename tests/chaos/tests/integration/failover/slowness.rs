@@ -13,7 +13,7 @@ use reeve_local::{Builder, ProxyMode, tenants};
 
 use super::fixture::{LoadedGroup, TENANT, TIMEOUT, builder, create_tenant};
 
-/// How many host losses the starved machine gets.
+/// The variable that sets how many host losses are injected on the starved machine.
 const HOST_LOSSES: &str = "REEVE_HOST_LOSSES";
 const LOAD: usize = 30;
 

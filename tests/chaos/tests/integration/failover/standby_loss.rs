@@ -47,7 +47,7 @@ async fn without_standbys_a_strict_group_blocks_and_an_available_one_writes_alon
     group.wait_write().await?;
     group.wait_status("failover to be off", |status| !status.can_fail_over).await?;
 
-    // The standbys lack what it wrote alone, so neither may replace it.
+    // The standbys lack what the primary wrote alone, so neither may replace it.
     group.fleet.lose_host(primary.name())?;
     for standby in &primary.standbys {
         group.fleet.restore_host(standby.name())?;

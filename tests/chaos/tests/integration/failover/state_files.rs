@@ -12,7 +12,7 @@ use sqlx::postgres::PgConnectOptions;
 use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
-/// Paths in a member's folder. The files of one round do not stand in for each other.
+/// The paths in a member's folder that each round damages. No file of a round can substitute for another of that round.
 const ROUNDS: [&[&str]; 8] = [
     &["agent/replication.json"],
     &["agent/doors/doors.json"],
@@ -71,7 +71,7 @@ async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a
         until("the agent", TIMEOUT, async || http::get(&agent.http()?, "/livez").await.map(Some)).await?;
         ensure!(connect(agent, &suspended).await.is_err(), "{file} {damage:?}");
         if file != "doors.json" {
-            connect(agent, &active).await.context("it needs no registry")?;
+            connect(agent, &active).await.context("it must recover without the registry")?;
         }
         fleet.restore_host(GROUP)?;
         open(agent, &active).await.context(file)?;
@@ -126,7 +126,7 @@ async fn round(
         }
         agent.start()?;
     }
-    // The sampler tries to write on each member meanwhile, and the recovery below checks what it achieved.
+    // Meanwhile the sampler tries to write on each member. The recovery below checks its samples.
     tokio::time::sleep(BEYOND_LEASE).await;
     for agent in fleet.agents() {
         ensure!(connect(agent, suspended).await.is_err(), "{} admits it", agent.name());
@@ -145,7 +145,7 @@ async fn round(
     Ok(())
 }
 
-/// Everything that the agent keeps and that no round names, so that a new file is tested too.
+/// The agent's files that no round lists, so that a newly added file is tested too.
 fn other_files(agent: &Agent) -> Result<Vec<PathBuf>> {
     let mut folders = vec![agent.dir().join("agent"), agent.dir().join("pg.reeve")];
     let mut files = vec![agent.dir().join("pg/pg_hba.conf")];

@@ -1,4 +1,4 @@
-//! What members do for themselves: they authenticate each other, hand over, are cloned again, and leave.
+//! Members authenticate each other, hand over, are cloned again and leave, without an operator.
 
 use std::fs;
 use std::path::Path;

@@ -17,7 +17,7 @@ const CHANNEL: &str = "bank";
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// The writers query their pools directly. The manual asks such a service for a timeout that outlasts the pause.
 const POOL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The reasons for which a move may end where it began, after a fault that can lose its slot or its copy.
+/// The reasons with which a move may be rolled back, after a fault that can lose its slot or its copy.
 const MAY_END_A_MOVE: [&str; 3] = ["MOVE_GAP", "SWITCH_FAILED", "CANCELLED"];
 
 const LEFT_ON_THE_SERVER: &str = "SELECT concat_ws(' ', \
@@ -35,7 +35,7 @@ pub enum Side {
     Target,
 }
 
-/// The first three hit a group's primary.
+/// A fault during a move. The first three variants affect a group's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Agent(Side),
@@ -43,7 +43,7 @@ pub enum Fault {
     Failover(Side),
     Leader,
     Cancel,
-    /// Until the tenant writes on the source again.
+    /// The target stays down until the tenant writes on the source again.
     TargetStaysDown,
 }
 
@@ -81,7 +81,7 @@ impl MovingTenant {
         MovingTenant::onboard(fleet, service, failpoints, 1).await
     }
 
-    /// Goes on with a new tenant on the first group.
+    /// Continues with a new tenant on the first group.
     pub async fn replace(self) -> Result<MovingTenant> {
         drop(self.bank);
         MovingTenant::onboard(self.fleet, self.service, self.failpoints, self.number + 1).await
@@ -145,7 +145,7 @@ impl MovingTenant {
         Ok(state == State::Done)
     }
 
-    /// Also returns whether a group has another primary now. Killing its PostgreSQL can cause that too.
+    /// Runs one move with a fault. Also returns whether a group's primary changed, which killing PostgreSQL can cause.
     async fn try_move(&mut self, moment: &str, fault: Fault) -> Result<(Operation, bool)> {
         let (source, target) = self.prepare().await?;
         let primary = |side| if side == Side::Source { &source } else { &target };
@@ -248,7 +248,7 @@ impl MovingTenant {
         Ok(())
     }
 
-    /// Waits for the move's end, and checks that the tenant works where the move says, and that nothing is left.
+    /// Waits for the move to end. Checks that the tenant works in the reported group, and that nothing is left behind.
     async fn finish(&mut self, operation: &Operation) -> Result<Operation> {
         let ended = tenants::ended(self.fleet.api(), &operation.id, TIMEOUT).await?;
         let is_online = ended.move_status.as_ref().is_some_and(|status| status.online);
@@ -264,7 +264,7 @@ impl MovingTenant {
         self.bank.check(primary, &self.database).await?;
         let left = primary.ask(&self.database, LEFT_IN_THE_DATABASE).await?;
         ensure!(left.is_empty(), "{left} after {ended:?}");
-        // A member that was down removes its part when it is back.
+        // A member that was down removes its leftovers when it returns.
         for agent in self.fleet.agents() {
             until(&format!("a clean {}", agent.name()), TIMEOUT, async || {
                 let left = agent.postgres().ask("postgres", LEFT_ON_THE_SERVER).await?;

@@ -1,4 +1,4 @@
-//! Moves a tenant back and forth under a workload that keeps books, with a fault in each move.
+//! Moves a tenant back and forth under the bank workload, with a fault in each move.
 //!
 //! `SEED` chooses the faults and their order.
 
@@ -14,7 +14,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use self::fixture::{Fault, MovingTenant, Side, builder};
 
-/// Where an agent waits for the fault, outside the pause.
+/// The failpoints outside the write pause at which an agent waits for the fault.
 const MOMENTS: [&str; 20] = [
     "plan_move forward after",
     "create_roles forward after",
@@ -37,7 +37,7 @@ const MOMENTS: [&str; 20] = [
     "drop_roles forward after",
     "drop_side_database forward before",
 ];
-/// The source is closed at these.
+/// The failpoints at which the source is closed to the tenant.
 const IN_THE_PAUSE: [&str; 5] = [
     "follow_changes forward closed",
     "follow_changes forward after",

@@ -20,7 +20,7 @@ pub enum Victim {
     Leader,
 }
 
-/// One field of the matrix.
+/// One cell of the test matrix.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub step: &'static str,
@@ -30,12 +30,13 @@ pub struct Case {
 }
 
 impl Case {
-    /// Everybody is killed around each step of an operation that an agent carries out.
+    /// The cases that kill each victim around each of an operation's agent steps.
     pub fn forth(kind: Kind) -> Vec<Case> {
         Case::all(goals(kind), "forward")
     }
 
-    /// The same on the way back, which is over what leaves something; that nothing is left of a new tenant is proved.
+    /// The cases for a rollback: the steps that have something to undo, in reverse, and the final check of an
+    /// onboarding's rollback.
     pub fn back(kind: Kind) -> Vec<Case> {
         let goals = goals(kind).into_iter().rev();
         let proof = (kind == Kind::Onboard).then_some(Goal::ProveAbsence);
@@ -46,7 +47,7 @@ impl Case {
         const ANYBODY: [Victim; 3] = [Victim::Agent, Victim::Postgres, Victim::Leader];
         let mut all = Vec::new();
         for step in goals.into_iter().map(Goal::as_str) {
-            // Whether an outcome is in the journal yet is nothing to anybody but the agent.
+            // Only the agent is affected by whether an outcome is journaled yet.
             let moments: [(_, &[Victim]); 3] =
                 [("before", &ANYBODY), ("after", &[Victim::Agent]), ("journaled", &ANYBODY)];
             for (moment, victims) in moments {
@@ -56,7 +57,7 @@ impl Case {
         all
     }
 
-    /// Whether what follows its step is the registry's own, or nothing.
+    /// Whether this case is at the operation's last agent step.
     pub fn is_last_of(&self, kind: Kind) -> bool {
         goals(kind).last().is_some_and(|last| last.as_str() == self.step)
     }
@@ -66,13 +67,13 @@ impl Case {
         format!("{} {} {} {victim}", self.step, self.way, self.moment)
     }
 
-    /// A tenant's name that says what was done to it, short enough for one.
+    /// A slug that describes this case, shortened to fit the length limit.
     pub fn slug(&self) -> String {
         self.name().replace(&format!(" {}", self.way), "").replace(['_', ' '], "-")
     }
 }
 
-/// The steps of an operation that are an agent's, as the domain says.
+/// An operation's agent steps, as the domain defines them.
 fn goals(kind: Kind) -> Vec<Goal> {
     let agent = Name::parse(AGENT).unwrap();
     let steps = steps(kind, &agent).into_iter();
@@ -80,15 +81,15 @@ fn goals(kind: Kind) -> Vec<Goal> {
     its.map(|step| step.goal).collect()
 }
 
-/// A fleet of one agent that can be held still.
+/// A fleet with one agent that can be paused at a failpoint.
 pub struct PausableFleet {
     pub fleet: Fleet,
     folder: tempfile::TempDir,
-    /// What the first tenant's book of migrations says; all others' must say the same.
+    /// The first tenant's migration history. Every other tenant's must be the same.
     pub first: std::sync::OnceLock<String>,
     /// The tenants that were deleted, or whose creation was undone.
     pub gone: std::sync::Mutex<Vec<String>>,
-    /// A service that may ask for every tenant's password.
+    /// A service that may fetch every tenant's password.
     service: tokio::sync::OnceCell<reeve_client::Fleet>,
 }
 
@@ -97,7 +98,7 @@ impl PausableFleet {
         PausableFleet::in_fleet(Fleet::builder()).await
     }
 
-    /// With nodes of the caller's.
+    /// Starts the fleet with the caller's node settings.
     pub async fn in_fleet(fleet: Builder) -> Result<PausableFleet> {
         let folder = tempfile::tempdir()?;
         let examples = reeve_local::examples_dir()?;
@@ -117,7 +118,7 @@ impl PausableFleet {
         })
     }
 
-    /// A service that may ask for every tenant's password.
+    /// A service that may fetch every tenant's password.
     pub async fn service(&self) -> Result<&reeve_client::Fleet> {
         let enrolled = || self.fleet.service_client("looking", &[]);
         self.service.get_or_try_init(enrolled).await
@@ -127,30 +128,33 @@ impl PausableFleet {
         self.folder.path().join(name)
     }
 
-    /// From now on the agent stops at that moment.
+    /// Makes the agent pause at this case's failpoint.
     pub fn hold(&self, case: &Case) -> Result<()> {
         let moment = format!("{} {} {}", case.step, case.way, case.moment);
         Ok(std::fs::write(self.file("at"), moment)?)
     }
 
-    /// Waits until the agent stands still.
+    /// Waits until the agent has paused.
     pub async fn is_there(&self) -> Result<()> {
-        until("the agent to come there", TIMEOUT, async || Ok(self.file("here").exists().then_some(()))).await
+        until("the agent to come there", TIMEOUT, async || {
+            Ok(self.file("the agent to reach the failpoint").exists().then_some(()))
+        })
+        .await
     }
 
-    /// Lets the agent go on from where it stands, up to another moment.
+    /// Lets the paused agent continue to another failpoint.
     pub fn go_on_to(&self, case: &Case) -> Result<()> {
         std::fs::remove_file(self.file("here"))?;
         self.hold(case)
     }
 
-    /// Lets the agent go on, and holds it no more.
+    /// Lets the agent continue without any failpoint.
     pub fn release(&self) -> Result<()> {
         std::fs::remove_file(self.file("here"))?;
         Ok(std::fs::remove_file(self.file("at"))?)
     }
 
-    /// Kills the victim while the agent stands still, lets it go on, and has the victim come back.
+    /// Kills the victim while the agent is paused, releases the agent, and restarts the victim.
     pub async fn inject(&self, case: &Case) -> Result<()> {
         self.is_there().await?;
         let agent = self.fleet.agent(AGENT)?;
@@ -174,7 +178,7 @@ impl PausableFleet {
         Ok(())
     }
 
-    /// Kills somebody at once, and has whoever it was come back.
+    /// Kills the victim now, and waits until it has recovered.
     pub async fn kill(&self, victim: Victim) -> Result<()> {
         let agent = self.fleet.agent(AGENT)?;
         match victim {
@@ -194,7 +198,7 @@ impl PausableFleet {
 
     pub async fn ended(&self, id: &str) -> Result<Operation> {
         let ended = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
-        // Who was killed is back before the next one is.
+        // Let the victim recover before the next one is killed.
         self.fleet.wait_whole().await?;
         Ok(ended)
     }
@@ -204,7 +208,7 @@ impl PausableFleet {
         until("PostgreSQL to answer", TIMEOUT, async || Ok(postgres.ask(database, sql).await.ok())).await
     }
 
-    /// Orders a tenant, once the group is known to have come back from what was done to it last.
+    /// Creates a tenant, retrying until the group has recovered from the last fault.
     pub async fn create(&self, slug: &str, channel: &str) -> Result<Operation> {
         until("room for a tenant", TIMEOUT, async || {
             let order = tenants::order(slug, &format!("{slug}.example"), "vn", channel);

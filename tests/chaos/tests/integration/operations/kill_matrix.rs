@@ -1,10 +1,11 @@
 //! Kills the agent, its PostgreSQL or the registry's leader before and after every step.
 //!
-//! ```text
-//! a step of an operation × before | after | journaled × agent | PostgreSQL | leader: held at that very moment, SIGKILL,
-//! go on. Each operation must end done or undone; what is done is there once, what is undone or gone left nothing.
-//! ```
-//! The registry's own last step comes with the agent's report: around that one they die right behind the end, too.
+//! For each step, each moment (before, after, journaled) and each victim (agent, PostgreSQL, leader), the agent pauses
+//! at that moment and the victim gets SIGKILL. Each operation must end done or undone. A completed one is applied once,
+//! and an undone or deleted tenant leaves nothing behind.
+//!
+//! The registry's own last step runs together with the agent's last report. To cover it, the victim is also killed
+//! right after the operation ends.
 
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::grpc::reason;
@@ -18,7 +19,7 @@ use reeve_local::{tenants, until};
 
 use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
-/// Of the agent's folder: what was done, what the registry said of it, and what PostgreSQL had to say may name who is gone.
+/// The paths in the agent's folder that keep history, and so may still mention a deleted tenant.
 const HISTORY_PATHS: [&str; 4] = ["audit", "journal", "records", "postgres.log"];
 
 /// The agent rewrites these files on a timer, and not in an operation's steps.
@@ -34,7 +35,7 @@ impl PausableFleet {
         Ok(files)
     }
 
-    /// Files of the agent and the instance that name a tenant while it is there.
+    /// The agent's and the instance's files that mention a tenant, except history.
     fn naming(&self, tenant: &str) -> Result<Vec<String>> {
         let home = self.fleet.dir().join(AGENT);
         let mut left = vec![home.join("pg/pg_hba.conf"), home.join("agent")];
@@ -50,7 +51,7 @@ impl PausableFleet {
                 }
                 continue;
             }
-            // A draft may be gone by now.
+            // A temporary file may be gone by now.
             let bytes = std::fs::read(&path).unwrap_or_default();
             if String::from_utf8_lossy(&bytes).contains(tenant) {
                 naming.push(name.into_owned());
@@ -59,7 +60,7 @@ impl PausableFleet {
         Ok(naming)
     }
 
-    /// All of the tenant is there, and all of it once.
+    /// Checks that the tenant is complete, and that nothing was applied twice.
     async fn is_whole(&self, ended: &Operation) -> Result<()> {
         let tenant = &ended.tenant_id;
         for step in &ended.steps {
@@ -73,7 +74,10 @@ impl PausableFleet {
                     FROM _reeve.schema_migrations GROUP BY kind ORDER BY kind";
         let applied = self.ask(tenant, book).await?;
         let first = self.first.get_or_init(|| applied.clone());
-        ensure!(&applied == first, "{applied:?} is applied, and {first:?} elsewhere");
+        ensure!(
+            &applied == first,
+            "the migration history is {applied:?}, but the first tenant's is {first:?}"
+        );
         let logins = format!(
             "SELECT string_agg(rolname, ' ') FROM pg_roles WHERE left(rolname, 14) = '{tenant}' AND rolcanlogin"
         );
@@ -83,7 +87,7 @@ impl PausableFleet {
         Ok(())
     }
 
-    /// Nothing of the tenant is left: no role, database, line, file, claim or secret.
+    /// Checks that nothing of the tenant is left: no role, database, HBA rule, file, claim or secret.
     async fn is_gone(&self, ended: &Operation) -> Result<()> {
         let tenant = &ended.tenant_id;
         let things = format!(
@@ -92,7 +96,7 @@ impl PausableFleet {
         );
         ensure!(self.ask("postgres", &things).await? == "0", "roles, databases or sessions are left");
         let files = self.written_by_steps(tenant)?;
-        ensure!(files.is_empty(), "{files:?} name it");
+        ensure!(files.is_empty(), "{files:?} still mention the tenant");
         self.gone.lock().unwrap().push(tenant.clone());
         let slug = ended.tenant_slug.clone();
         let domain = format!("{slug}.example");
@@ -108,13 +112,14 @@ impl PausableFleet {
         let error_reason = given.as_ref().err().and_then(reason);
         ensure!(
             error_reason == Some(ErrorReason::TenantNotFound),
-            "who asks for its password is told {error_reason:?}"
+            "fetching its password gave {error_reason:?}"
         );
         Ok(())
     }
 }
 
-/// What a first try did is told as it was written down, and not done again. Only who is killed before that finds it done.
+/// Checks that a repeated step returns its journaled result. Only an agent that was killed before journaling runs the
+/// step again, and then finds nothing left to apply.
 fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
     let applies = |step: &&Step| ["migrate", "seed"].contains(&step.name.as_str()) && step.attempt == 1;
     for step in ended.steps.iter().filter(applies) {
@@ -131,39 +136,39 @@ fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
 fn done_or_undone(ended: &Operation, case: &Case) -> Result<State> {
     match ended.state() {
         State::Done => Ok(State::Done),
-        // A database that takes long to come back may cost an onboarding its tries: then it was undone whole.
+        // If PostgreSQL is slow to recover, the onboarding may run out of attempts and be rolled back.
         State::Undone if case.victim == Victim::Postgres => Ok(State::Undone),
         state => bail!("it ended {state:?}: {} {}", ended.reason, ended.detail),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_comes_in_whole_or_not_at_all_whoever_dies_around_whichever_step() -> Result<()> {
+async fn onboarding_is_atomic_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
     let cases = Case::forth(Kind::Onboard);
     let mut here = 0;
     for case in &cases {
         here += usize::from(held.onboard(case).await.with_context(|| case.name())?);
     }
-    // A database that died is waited for: that it costs a tenant its place is no rule.
+    // The operation waits for PostgreSQL to recover, so a rollback must be the exception.
     let died = cases.iter().filter(|case| case.victim == Victim::Postgres);
     let least = cases.len() - died.count() / 2;
-    ensure!(here >= least, "{here} of {} came in", cases.len());
-    held.nobody_else_is_there(here).await?;
+    ensure!(here >= least, "only {here} of {} tenants were created", cases.len());
+    held.has_no_leftovers(here).await?;
     held.fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_taken_back_leaves_nothing_whoever_dies_around_whichever_step() -> Result<()> {
+async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
-    // Every way back ends with these, wherever it begins: there it is a person who turns.
+    // Every rollback ends with these two steps, wherever it begins. Test them by cancelling at different steps.
     let (last, others): (Vec<Case>, Vec<Case>) = Case::back(Kind::Onboard)
         .into_iter()
         .partition(|case| ["create_roles", "prove_absence"].contains(&case.step));
     for case in others {
         held.roll_back(&case).await.with_context(|| case.name())?;
     }
-    // While the agent stands still in the step: behind the journal nothing would hold the way back.
+    // Cancel while the agent is inside the step. Once it is journaled, the rollback could not be paused.
     let turns = Case::forth(Kind::Onboard)
         .into_iter()
         .filter(|at| at.victim == Victim::Agent && at.moment != "journaled");
@@ -171,13 +176,13 @@ async fn what_is_taken_back_leaves_nothing_whoever_dies_around_whichever_step() 
         let names = || format!("{}, cancelled {} {}", case.name(), at.moment, at.step);
         held.take_back(&at, case).await.with_context(names)?;
     }
-    held.nobody_else_is_there(0).await?;
+    held.has_no_leftovers(0).await?;
     held.fleet.shutdown().await
 }
 
-/// The tenant is served all the while; its doors are the new ones or the old ones, and the registry says which.
+/// The tenant serves throughout. Its HBA rules are either the new or the old ones, and match the registry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies() -> Result<()> {
+async fn allowlist_changes_are_atomic_and_scans_change_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
     let made = held.ended(&held.create("hue", "ehr").await?.id).await?;
     let tenant = made.tenant_id;
@@ -190,7 +195,7 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Done, "{}: {ended:?}", case.name());
         hba_rules = held.hba_rules(&tenant)?;
-        // The agent's own tries come from the first one.
+        // The first range is for the agent's own login probes.
         let open = ["127.0.0.1/32".to_owned(), wanted.clone()];
         let is_open =
             |cidr: &String| hba_rules.iter().filter(|line| line.contains(cidr.as_str())).count() == 1;
@@ -210,7 +215,7 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
         ensure!(held.hba_rules(&tenant)? == hba_rules, "{}", case.name());
         ensure!(held.allowlist(&tenant).await? == before, "{}", case.name());
     }
-    // Services come from where this test does again.
+    // Allow this test's address again.
     let operation = held.allow(&tenant, "127.0.0.0/8").await?;
     ensure!(held.ended(&operation.id).await?.state() == State::Done);
     hba_rules = held.hba_rules(&tenant)?;
@@ -222,22 +227,22 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
         ensure!(ended.state() == State::Done, "{}: {ended:?}", case.name());
         ensure!(held.hba_rules(&tenant)? == hba_rules, "{}", case.name());
     }
-    held.nobody_else_is_there(1).await?;
+    held.has_no_leftovers(1).await?;
     held.fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_that_leaves_leaves_nothing_whoever_dies_around_whichever_step() -> Result<()> {
+async fn deletion_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
     for case in Case::forth(Kind::Offboard) {
         held.offboard(&case).await.with_context(|| case.name())?;
     }
-    held.nobody_else_is_there(0).await?;
+    held.has_no_leftovers(0).await?;
     held.fleet.shutdown().await
 }
 
 impl PausableFleet {
-    /// Brings a tenant in; whether it stayed.
+    /// Onboards a tenant with this case's kill. Returns false if the onboarding was rolled back.
     async fn onboard(&self, case: &Case) -> Result<bool> {
         self.hold(case)?;
         let operation = self.create(&case.slug(), "ehr").await?;
@@ -246,14 +251,14 @@ impl PausableFleet {
         if done_or_undone(&ended, case)? != State::Done {
             return self.is_gone(&ended).await.map(|()| false);
         }
-        // A database that dies may cost a step its first try.
+        // Killing PostgreSQL may fail a step's first attempt.
         if case.victim != Victim::Postgres {
             was_applied_once(&ended, case)?;
         }
         self.is_whole(&ended).await.map(|()| true)
     }
 
-    /// A migration that fails is taken back.
+    /// Checks that a failed migration rolls the onboarding back.
     async fn roll_back(&self, case: &Case) -> Result<()> {
         self.hold(case)?;
         let operation = self.create(&case.slug(), "ehr-broken").await?;
@@ -263,7 +268,7 @@ impl PausableFleet {
         self.is_gone(&ended).await
     }
 
-    /// So is whatever was done when somebody cancels it.
+    /// Checks that a cancellation rolls the onboarding back.
     async fn take_back(&self, at: &Case, case: &Case) -> Result<()> {
         self.hold(at)?;
         let operation = self.create(&case.slug(), "ehr").await?;
@@ -276,7 +281,8 @@ impl PausableFleet {
         self.is_gone(&ended).await
     }
 
-    /// How it ended. Who died before the last step dies once more as soon as the end is known: it is the end still.
+    /// Waits for the operation to end. If the victim was killed before the last step, it is killed again right after
+    /// the end, and the result must not change.
     async fn ended_for_good(&self, id: &str, case: &Case, kind: Kind) -> Result<Operation> {
         if !case.is_last_of(kind) || case.moment != "before" {
             return self.ended(id).await;
@@ -345,15 +351,15 @@ impl PausableFleet {
         Ok(tenant.allowlist_cidrs)
     }
 
-    /// The lines that let the tenant's logins in.
+    /// The tenant's lines in `pg_hba.conf`.
     fn hba_rules(&self, tenant: &str) -> Result<Vec<String>> {
         let lines = std::fs::read_to_string(self.fleet.dir().join(AGENT).join("pg/pg_hba.conf"))?;
         let its = lines.lines().filter(|line| line.starts_with("hostssl") && line.contains(tenant));
         Ok(its.map(str::to_owned).collect())
     }
 
-    /// What is on the instance is what was onboarded and stayed, and nothing else.
-    async fn nobody_else_is_there(&self, tenants: usize) -> Result<()> {
+    /// Checks that the instance has objects only for the tenants that still exist.
+    async fn has_no_leftovers(&self, tenants: usize) -> Result<()> {
         let databases = "SELECT count(*) FROM pg_database WHERE datname ~ '^t_'";
         let roles = "SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_'";
         ensure!(self.ask("postgres", databases).await? == tenants.to_string(), "databases");

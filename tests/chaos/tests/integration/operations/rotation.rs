@@ -22,12 +22,12 @@ use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 const SLUG: &str = "cho-ray";
 const DOMAIN: &str = "cho-ray.example";
 const WORKERS: usize = 6;
-/// Departments whose row everybody wants to change.
+/// Departments whose rows all workers update.
 const SHARED: [&str; 3] = ["EMR", "OPD", "IM"];
-/// Longer than the test waits: what ends before has been acknowledged.
+/// Longer than the test waits, so a rotation can end only when the clients acknowledge it.
 const GRACE: Duration = Duration::from_secs(600);
 
-/// Services at work: each transaction adds a row, changes one that others wait for, and reads, as pgbench's do.
+/// A pgbench-like load: each transaction inserts a row, updates a contended one, and reads.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -46,7 +46,7 @@ impl Load {
             tokio::spawn(async move {
                 while !stop.load(Ordering::SeqCst) {
                     let shared = SHARED[done.load(Ordering::SeqCst) as usize % SHARED.len()];
-                    // Said where it happens: whoever waits for more of them gives up later.
+                    // Print the error now, because `goes_on` reports only that a worker failed.
                     transaction(&service, shared).await.inspect_err(|error| eprintln!("{error:#}"))?;
                     done.fetch_add(1, Ordering::SeqCst);
                 }
@@ -56,7 +56,7 @@ impl Load {
         Ok(Load { workers: workers.collect(), stop, done, service })
     }
 
-    /// Every worker has done some more since.
+    /// Waits until the workers have completed more transactions.
     async fn goes_on(&self) -> Result<()> {
         let before = self.done.load(Ordering::SeqCst);
         reeve_local::until("transactions to go on", TIMEOUT, async || {
@@ -69,7 +69,7 @@ impl Load {
         Ok(())
     }
 
-    /// How many were done; one that failed fails this.
+    /// Stops the load, and returns the number of transactions. Fails if any of them failed.
     async fn end(self) -> Result<u64> {
         self.stop.store(true, Ordering::SeqCst);
         for worker in self.workers {
@@ -106,8 +106,8 @@ async fn transaction(service: &Fleet, shared: &str) -> Result<()> {
     transaction.commit().await.context("commit")
 }
 
-/// Within the step that sets a password: it is written down, and PostgreSQL has not heard of it; or it has, and nobody has
-/// tried it.
+/// Two failpoints inside the step that sets a password: after the password is saved but before PostgreSQL has it, and
+/// after PostgreSQL has it but before it is tested.
 fn within() -> [Case; 2] {
     ["written_down", "set"].map(|moment| Case {
         step: "prepare_login",
@@ -126,7 +126,7 @@ async fn hospital(nodes: u64) -> Result<PausableFleet> {
     Ok(held)
 }
 
-/// Clients are waited for, unless somebody has the present one who must not.
+/// Starts a rotation. It waits for the clients, unless the current password has leaked.
 async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
     let order = RotateCredentialRequest {
         request_id: reeve_client::request_id(),
@@ -142,14 +142,14 @@ async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
     answer.into_inner().operation.context("no operation")
 }
 
-/// What a service is given, and holds from then on.
+/// Fetches the credential, which the service holds from then on.
 async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
     Ok(service.api().resolver().get_credential(request).await?.into_inner())
 }
 
-/// The service says that it holds nothing before a version.
+/// Acknowledges that the service holds no credential older than `version`.
 async fn let_go(service: &Fleet, version: u64) -> Result<()> {
     let kept = AcknowledgeCredentialRequest {
         tenant_id: tenants::wait_resolved(service, DOMAIN).await?.tenant.to_string(),
@@ -160,14 +160,14 @@ async fn let_go(service: &Fleet, version: u64) -> Result<()> {
     Ok(())
 }
 
-/// What a service is given that says at once that it keeps nothing: no change waits for it.
+/// Fetches the credential and releases it at once, so that no rotation waits for this service.
 async fn credential(service: &Fleet) -> Result<GetCredentialResponse> {
     let given = read(service).await?;
     let_go(service, given.version + 1).await?;
     Ok(given)
 }
 
-/// Whether a password lets in, over TLS.
+/// Whether a login with this credential succeeds, over TLS.
 async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredentialResponse) -> Result<bool> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
     let write = tenant.write().cloned().context("nowhere to write")?;
@@ -179,27 +179,27 @@ async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredenti
         .password(&credential.password)
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert_from_pem(tenant.server_ca_pem().as_bytes().to_vec());
-    // An answer of any kind first: a database that is away says nothing of passwords.
+    // Wait for PostgreSQL first, so that a failed login is due to the password.
     held.ask("postgres", "SELECT 1").await?;
     match options.connect().await {
         Ok(session) => Ok(session.close().await.map(|()| true)?),
         Err(sqlx::Error::Database(refused)) => {
             let code = refused.code().unwrap_or_default();
-            ensure!(["28P01", "28000"].contains(&code.as_ref()), "turned away with {code}");
+            ensure!(["28P01", "28000"].contains(&code.as_ref()), "the login failed with {code}");
             Ok(false)
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// The login in force lets in, is the only one that does, and what was in force before does not.
+/// Checks that the current credential is the only one that works.
 async fn one_is_left(
     held: &PausableFleet,
     service: &Fleet,
     former: Option<&GetCredentialResponse>,
 ) -> Result<()> {
     let now = credential(service).await?;
-    ensure!(lets_in(held, service, &now).await?, "what is in force does not let in");
+    ensure!(lets_in(held, service, &now).await?, "the current credential does not work");
     let tenant = tenants::wait_resolved(service, DOMAIN).await?.tenant.clone();
     let usable = format!(
         "SELECT string_agg(rolname, ' ') FROM pg_authid WHERE left(rolname, 14) = '{tenant}' \
@@ -209,13 +209,13 @@ async fn one_is_left(
     let logins = std::fs::read_to_string(held.fleet.dir().join(AGENT).join("agent/doors/logins.json"))?;
     ensure!(logins.matches(tenant.as_str()).count() == 1, "{logins}");
     if let Some(former) = former.filter(|former| former.version != now.version) {
-        ensure!(!lets_in(held, service, former).await?, "the former one lets in");
+        ensure!(!lets_in(held, service, former).await?, "the former credential still works");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> Result<()> {
+async fn services_follow_each_rotation_without_a_failed_transaction() -> Result<()> {
     let held = hospital(1).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     let load = Load::begin(&held).await?;
@@ -224,7 +224,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
         let ended = held.ended(&rotate(&held, false).await?.id).await?;
         ensure!(ended.state() == State::Done, "{ended:?}");
         let drained = ended.steps.iter().find(|s| s.name == "drain_clients").context("no drain")?;
-        // By word of the clients, and not because the grace was over.
+        // The clients acknowledged it; the grace period did not expire.
         ensure!(
             drained.proof == [format!("clients: none holds a credential older than v{round}")],
             "{:?}",
@@ -247,7 +247,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
+async fn one_login_remains_with_a_kill_around_any_step() -> Result<()> {
     let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     let (database, others): (Vec<Case>, Vec<Case>) =
@@ -264,7 +264,7 @@ async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
         }
     }
     println!("{} transactions while agents and leaders died", load.end().await?);
-    // A database that is killed fails those who are inside: nobody is.
+    // Killing PostgreSQL fails open transactions, so these cases run without the load.
     for case in database {
         change(&held, &looking, &case, false).await.with_context(|| case.name())?;
     }
@@ -277,9 +277,10 @@ async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
     held.fleet.shutdown().await
 }
 
-/// The steps between the agent's are the registry's own: the new one is published with the report before, and this one waits.
+/// Covers the registry's own steps between the agent's: it publishes the new credential, and then waits for the
+/// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Result<()> {
+async fn both_credentials_work_while_a_service_holds_the_old_one_despite_a_kill() -> Result<()> {
     let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     for victim in [Victim::Agent, Victim::Postgres, Victim::Leader] {
@@ -299,9 +300,9 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
         ensure!(now.version == former.version + 1, "v{} is in force", now.version);
         for credential in [&former, &now] {
             let lets_in = lets_in(&held, &looking, credential).await?;
-            ensure!(lets_in, "{victim:?}: v{} does not let in", credential.version);
+            ensure!(lets_in, "{victim:?}: v{} does not work", credential.version);
         }
-        ensure!(waits().await?.is_some(), "{victim:?}: nobody is waited for any more");
+        ensure!(waits().await?.is_some(), "{victim:?}: the rotation no longer waits for clients");
         let_go(&looking, now.version).await?;
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Done, "{victim:?}: {ended:?}");
@@ -311,9 +312,9 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
     held.fleet.shutdown().await
 }
 
-/// Who is inside loses its session at once: nobody is.
+/// This rotation ends open sessions at once, so the test runs without a load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leaked_one_is_changed_without_waiting_for_anybody_whoever_dies() -> Result<()> {
+async fn leaked_credential_is_rotated_without_waiting_for_clients_despite_a_kill() -> Result<()> {
     let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     for case in Case::forth(Kind::Rotate) {
@@ -325,7 +326,7 @@ async fn a_leaked_one_is_changed_without_waiting_for_anybody_whoever_dies() -> R
     held.fleet.shutdown().await
 }
 
-/// Changes the credential, with a death on the way. Of a leaked one the service never says that it has let it go.
+/// Rotates the credential with this case's kill. If it has leaked, the service never acknowledges releasing it.
 async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool) -> Result<()> {
     let former = match leaked {
         true => read(looking).await?,
@@ -343,7 +344,7 @@ async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool
     one_is_left(held, looking, Some(&former)).await
 }
 
-/// Begins to change it and takes that back, with a death on the way back.
+/// Starts a rotation and cancels it, with this case's kill during the rollback.
 async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result<()> {
     let former = credential(looking).await?;
     let forth = Case { way: "forward", moment: "after", ..*case };

@@ -28,10 +28,10 @@ const FAULTS: [Fault; 6] = [
 const HURT: Duration = Duration::from_millis(900);
 const BETWEEN: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// More than a log keeps, and two snapshots.
+/// More entries than the log keeps, and enough for two snapshots.
 const FAR: u64 = 150;
 
-/// Snapshots are near, so that a node that was away for a while comes back by one.
+/// Takes snapshots often, so that a node that was down for a while catches up from one.
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
     let settings = toml::toml! {
@@ -42,7 +42,7 @@ fn registry() -> Builder {
     Fleet::builder().regions(no_regions).node_settings(settings)
 }
 
-/// One node is away while the others make a snapshot and forget the log behind it.
+/// Keeps one node down while the others take a snapshot and purge their logs.
 async fn fall_behind(fleet: &Fleet) -> Result<()> {
     let leader = fleet.leader().await?.id();
     let away = fleet.node(if leader == 3 { 2 } else { 3 })?;
@@ -64,21 +64,21 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// How far the log has come.
+/// The leader's applied index.
 async fn applied(fleet: &Fleet) -> Result<u64> {
     let mut leader = fleet.leader().await?.api().cluster();
     let request = GetClusterRequest::default();
     Ok(leader.get_cluster(request).await?.into_inner().applied_index)
 }
 
-/// The first that a watcher hears who stands at the beginning.
+/// The first event of a watch that resumes after revision 1.
 async fn first_of(node: &Node) -> Result<Option<Event>> {
     let request = WatchRequest { after_revision: 1, ..Default::default() };
     let mut stream = node.api().resolver().watch(request).await?.into_inner();
     Ok(stream.message().await?.and_then(|message| message.event))
 }
 
-/// Changes and faults, and watchers of every temper; what the watchers heard, and whether it fits together.
+/// Runs changes, faults and watchers of every behaviour, and checks the watchers' streams.
 async fn play(
     world: &mut ChaosFleet,
     faults: &[Fault],
@@ -132,7 +132,7 @@ fn bookmarks(streams: &[Stream]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt() -> Result<()> {
+async fn watchers_receive_every_change_once_and_in_order_under_faults() -> Result<()> {
     let mut world = ChaosFleet::start(registry(), SEED).await?;
     let is_enough =
         |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50 && resumed(streams) > 30;
@@ -149,7 +149,7 @@ async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt
     world.shutdown().await
 }
 
-/// The judge is judged: nodes with a planted fault are found, without any other fault.
+/// Checks that the checker detects an injected bug, without any other fault.
 async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
     let mut world = ChaosFleet::start(registry().node_env("REEVE_MUTANT", mutant), SEED).await?;
     let is_enough = |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50;
@@ -162,7 +162,7 @@ async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_no_watcher_hears_of_is_found() -> Result<()> {
+async fn a_change_that_is_never_delivered_is_found() -> Result<()> {
     must_be_found("watch_gap", "reliable").await
 }
 

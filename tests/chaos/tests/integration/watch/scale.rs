@@ -19,9 +19,9 @@ use tonic::{Code, Streaming};
 const CONNECTIONS: usize = 100;
 const STREAMS_EACH: usize = 100;
 const CHANGES: usize = 4;
-/// A connection that is refused for the moment is dialled again after this.
+/// The delay before retrying a temporarily refused connection.
 const PAUSE: Duration = Duration::from_millis(100);
-/// What one watcher may cost the node.
+/// The limit for the node's memory per watcher.
 const BYTES_EACH_MAX: u64 = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -40,7 +40,7 @@ async fn open(channel: Channel, after_revision: u64) -> Result<Streaming<WatchRe
     }
 }
 
-/// Suspends or resumes the tenant; the revision of it.
+/// Suspends or resumes the tenant, and returns the change's revision.
 async fn change(api: &Api, tenant: &str, number: usize, request_id: &str) -> Result<u64> {
     let (tenant, request_id) = (tenant.to_owned(), request_id.to_owned());
     let mut api = api.tenants();
@@ -54,7 +54,7 @@ async fn change(api: &Api, tenant: &str, number: usize, request_id: &str) -> Res
     Ok(answer.context("no tenant")?.mod_revision)
 }
 
-/// Reads until this revision has come; the revisions on the way.
+/// Reads until this revision arrives, and returns all revisions received.
 async fn hear(
     channel: Channel,
     mut stream: Streaming<WatchResponse>,
@@ -81,7 +81,7 @@ async fn hear(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
+async fn ten_thousand_watchers_on_one_node_receive_each_change() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
@@ -107,7 +107,7 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
 
     let mut changes = Vec::new();
     for number in 0..CHANGES {
-        // A node that is starved may answer too late. Under one id the change is made once, however often it is asked for.
+        // An overloaded node may time out. Retry with the same request id, so that the change is applied once.
         let id = request_id();
         let make = async || change(fleet.api(), "watched", number, &id).await.map(Some);
         changes.push(until("a change", TIMEOUT, make).await?);
@@ -115,14 +115,15 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let last = *changes.last().context("no change")?;
     let watchers = channels.into_iter().zip(streams);
     let hearing = try_join_all(watchers.map(|(channel, stream)| hear(channel, stream, after, last)));
-    let received = tokio::time::timeout(TIMEOUT, hearing).await.context("some were not told")??;
+    let received =
+        tokio::time::timeout(TIMEOUT, hearing).await.context("some watchers missed a change")??;
     let most = opened.max(resident_bytes(node)?);
     let each = most.saturating_sub(before) / received.len() as u64;
     println!("{} watchers, {each} bytes each; before {before}, opened {opened}, most {most}", received.len());
 
     ensure!(received.len() == CONNECTIONS * STREAMS_EACH, "{} watchers", received.len());
     let odd = received.iter().find(|received| **received != changes);
-    ensure!(odd.is_none(), "told {odd:?}, and {changes:?} were made");
+    ensure!(odd.is_none(), "a watcher received {odd:?}, but the changes were {changes:?}");
     ensure!(each < BYTES_EACH_MAX, "a watcher costs {each} bytes");
     fleet.shutdown().await
 }

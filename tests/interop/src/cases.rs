@@ -8,22 +8,23 @@ use crate::matching::differences;
 
 const TABLE: &str = include_str!("../contract.json");
 
-/// One question, as proto3's JSON writes it, and what must come of it.
+/// One request in proto3's JSON form, and its expected result.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Case {
     pub name: String,
-    /// The identity that asks.
+    /// The identity that makes the call.
     #[serde(rename = "as", default = "service")]
     pub identity: String,
-    /// The method of the resolver's service.
+    /// The method of `ResolverService`.
     #[serde(default = "resolve")]
     pub call: String,
     pub request: Value,
     expect: Expect,
 }
 
-/// An answer, or a refusal with all its fields that cannot be read; the rest by the rules of `matching`.
+/// The expected response or error. `fields` lists all invalid fields of an error; the rest is compared by the rules of
+/// `matching`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Expect {
@@ -93,23 +94,25 @@ fn filled(value: &Value, known: &Map<String, Value>) -> Result<Value> {
     })
 }
 
-/// A text that is a name alone becomes its value, of whatever kind; in a longer text it is written out.
+/// Substitutes a `${name}`. A string that is only the placeholder takes the value's JSON type; otherwise the value must
+/// be a string.
 fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     let Some((before, rest)) = text.split_once("${") else {
         return Ok(text.into());
     };
     let (name, after) = rest.split_once('}').with_context(|| format!("{text:?} has no end"))?;
-    let value = known.get(name).with_context(|| format!("nobody knows {name:?}"))?;
+    let value = known.get(name).with_context(|| format!("{name:?} is not defined"))?;
     if before.is_empty() && after.is_empty() {
         return Ok(value.clone());
     }
     let Value::String(value) = value else {
-        bail!("{name} is no text, and stands in {text:?}");
+        bail!("{name} is not a string, but is embedded in {text:?}");
     };
     Ok(format!("{before}{value}{after}").into())
 }
 
-/// What of an answer is not as the case says; `seen` is what a program told of it, and names what it could not tell.
+/// The differences between a program's result and the case. The paths in `seen["untold"]`, which the program cannot
+/// report, are skipped.
 pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     let expect = &case.expect;
     let mut expected = serde_json::json!({"code": expect.code});
@@ -127,7 +130,7 @@ pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     differences(&expected, Some(seen))
 }
 
-/// Takes a part out of what is expected, by its path, if it is there.
+/// Removes the part at a JSON pointer from the expectation, if it exists.
 fn forget(expected: &mut Value, path: &str) {
     let (whole, part) = path.rsplit_once('/').unwrap_or_default();
     if let Some(Value::Object(parts)) = expected.pointer_mut(whole) {
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_case_is_read_with_what_is_known() {
+    fn placeholders_are_filled_in() {
         let text = r#"[{"name": "a", "request": {"claim": {"key": "${id}"}},
             "expect": {"code": "OK", "answer": {"role": "${id}_a", "port": "${port}"}}}]"#;
         let case = &read(text, &known()).unwrap()[0];
@@ -161,11 +164,11 @@ mod tests {
             json!({"code": "OK", "answer": {"role": "t_1_a"}, "untold": ["/answer/port", "/answer/a/b"]});
         assert!(verify(case, &half).is_empty());
         let silent = json!({"code": "OK", "answer": {"port": 5432}, "untold": ["/answer/port"]});
-        assert_eq!(verify(case, &silent).len(), 1, "a role is told");
+        assert_eq!(verify(case, &silent).len(), 1, "the role is still expected");
     }
 
     #[test]
-    fn a_refusal_has_its_reason_and_every_field_that_is_named() {
+    fn error_must_have_the_expected_reason_and_fields() {
         let text = r#"[{"name": "a", "request": {}, "expect": {"code": "NOT_FOUND", "reason": "X"}}]"#;
         let case = &read(text, &known()).unwrap()[0];
         let seen = |reason: &str, fields: Value| json!({"code": "NOT_FOUND", "reason": reason, "fields": fields, "metadata": {}, "message": "m"});
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_says_what_nobody_reads_is_refused() {
+    fn unknown_placeholders_unknown_keys_and_duplicate_names_are_rejected() {
         for text in [
             r#"[{"name": "a", "request": {"claim": "${nobody}"}, "expect": {"code": "OK"}}]"#,
             r#"[{"name": "a", "request": {}, "expect": {"code": "OK", "resaon": "X"}}]"#,

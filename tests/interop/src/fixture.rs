@@ -16,15 +16,15 @@ use serde_json::{Map, Value, json};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CLAIMS_MAX: usize = 1_000;
 
-/// Three nodes, two regions, their tenants, and who asks about them.
+/// Three nodes, two regions, their tenants, and the identities that resolve them.
 ///
-/// | Tenant | is |
+/// | Tenant | State |
 /// |---|---|
-/// | cho-ray | active, and found by a claim of each kind |
+/// | cho-ray | active, with a claim of each kind |
 /// | hue | suspended |
-/// | da-nang | active, and lets its services not in |
+/// | da-nang | active, but its database refuses logins |
 /// | charite | active in a group that is fenced |
-/// | bach-mai | active, and not the service's |
+/// | bach-mai | active, but outside the service's scope |
 /// | gone | deleted |
 pub struct TestFleet {
     pub fleet: Fleet,
@@ -32,7 +32,7 @@ pub struct TestFleet {
     known: Map<String, Value>,
 }
 
-/// Identities by name, and those of the tenants that a service may see.
+/// An identity's name, its role, and the tenants in its scope.
 const SERVICE: (&str, Role, &[&str]) = ("ehr", Role::Service, &["cho-ray", "hue", "da-nang", "charite"]);
 const AUDITOR: (&str, Role, &[&str]) = ("auditor", Role::Auditor, &[]);
 
@@ -41,7 +41,7 @@ impl TestFleet {
         TestFleet::start_with(|builder| builder).await
     }
 
-    /// Starts it with further schemas, regions or settings.
+    /// Starts it with additional schemas, regions or settings.
     pub async fn start_with(adjust: impl FnOnce(Builder) -> Builder) -> Result<TestFleet> {
         let frequent_checks: toml::Table = toml::from_str("[health]\nevery_s = 1\n")?;
         let builder = Fleet::builder()
@@ -61,7 +61,7 @@ impl TestFleet {
         Ok(world)
     }
 
-    /// What the cases of the table cannot know.
+    /// The run-time values for the cases' placeholders.
     pub fn known(&self) -> &Map<String, Value> {
         &self.known
     }
@@ -79,7 +79,7 @@ impl TestFleet {
         self.identities().join(name)
     }
 
-    /// The fleet of a service with this identity and in this network; it remembers nothing yet.
+    /// A new client with this identity and network, and an empty cache.
     pub fn service(&self, name: &str, network: &str) -> Result<Service> {
         let service = Service::builder()
             .nodes(self.fleet.addresses())
@@ -89,7 +89,7 @@ impl TestFleet {
         Ok(service.build()?)
     }
 
-    /// Changes a tenant; the revision of the change, once it is acknowledged.
+    /// Changes a tenant, and returns the acknowledged change's revision.
     pub async fn change(&self, slug: &str, name: &str) -> Result<u64> {
         let order = UpdateTenantRequest {
             request_id: request_id(),
@@ -101,7 +101,7 @@ impl TestFleet {
         Ok(changed.into_inner().revision)
     }
 
-    /// The id behind a slug.
+    /// The id of the tenant with this slug.
     pub fn id(&self, slug: &str) -> Result<String> {
         let id = self.known.get(slug).and_then(Value::as_str);
         id.map(str::to_owned).with_context(|| format!("there is no tenant {slug}"))
@@ -176,7 +176,7 @@ impl TestFleet {
         Ok(std::fs::write(folder.join("root.crt"), enrolled.root_pem)?)
     }
 
-    /// Waits until every node has heard of all of this: from here on each answers as any other.
+    /// Waits until every node has applied the setup, so that all give the same responses.
     async fn learn(&mut self) -> Result<()> {
         let request = GetTenantRequest { tenant: "cho-ray".to_owned(), read: None };
         let found = self.fleet.api().tenants().get_tenant(patiently(request)).await?.into_inner();
@@ -201,7 +201,7 @@ impl TestFleet {
     }
 }
 
-/// With a claim of each kind: the slug is always one.
+/// A request for a tenant with one claim of each kind. The slug is always a claim.
 fn order(slug: &str, region: &str) -> CreateTenantRequest {
     let mut order = tenants::order(slug, &format!("{slug}.example"), region, "ehr");
     for (kind, key) in [
@@ -213,7 +213,7 @@ fn order(slug: &str, region: &str) -> CreateTenantRequest {
     order
 }
 
-/// The longest that a registry honours: on a slow machine a leader may have to be found first.
+/// Sets the longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
 fn patiently<T>(message: T) -> tonic::Request<T> {
     const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
     let mut request = tonic::Request::new(message);

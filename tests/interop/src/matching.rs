@@ -2,16 +2,16 @@
 //!
 //! ```text
 //! null            absent, or null
-//! {"$any": true}  there, whatever it is
-//! {"$has": text}  a text with it, or a list of texts one of which has it
-//! {"$least": n}   a number, or a number in a text, from n on
+//! {"$any": true}  present, with any value
+//! {"$has": text}  a string that contains it, or a list with such a string
+//! {"$least": n}   a number or a numeric string that is at least n
 //! {"$holds": []}  a list with all of these, in any order
 //! ```
-//! An object must hold what is named and may hold more; a list is as long as expected.
+//! An object must have the expected keys and may have more. A list must have the expected length.
 
 use serde_json::Value;
 
-/// Every part that is not as expected, by its path.
+/// The path of every part that differs from the expectation.
 pub(crate) fn differences(expected: &Value, seen: Option<&Value>) -> Vec<String> {
     let mut found = Vec::new();
     compare("", expected, seen.filter(|seen| !seen.is_null()), &mut found);
@@ -59,7 +59,7 @@ fn keeps(rule: &str, wanted: &Value, seen: &Value) -> bool {
     }
 }
 
-/// JSON writes numbers of 64 bits as texts.
+/// Reads a number. proto3's JSON writes 64-bit numbers as strings.
 fn number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -74,21 +74,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_must_be_there_and_more_may() {
+    fn expected_keys_must_match_and_extra_ones_are_allowed() {
         let seen = json!({"a": {"b": "1", "c": 2}, "d": [1, 2], "e": null});
         assert!(meets(json!({"a": {"b": "1"}, "d": [1, 2], "e": null, "f": null}), seen.clone()));
         assert_eq!(
             differences(&json!({"a": {"b": "2"}, "d": [1], "c": null}), Some(&seen)),
             [".a.b: \"2\" was expected, \"1\" was seen", ".d: [1] was expected, [1,2] was seen"]
         );
-        assert!(!meets(json!({"a": null}), seen.clone()), "what must not be there is");
-        assert!(!meets(json!({"a": {"b": 1}}), seen.clone()), "a text is no number");
-        assert!(!meets(json!({"g": {"h": 1}}), seen), "a part of nothing");
+        assert!(!meets(json!({"a": null}), seen.clone()), "a key that must be absent is present");
+        assert!(!meets(json!({"a": {"b": 1}}), seen.clone()), "a string must not match a number");
+        assert!(!meets(json!({"g": {"h": 1}}), seen), "the parent key is missing");
         assert!(!differences(&json!({}), None).is_empty());
     }
 
     #[test]
-    fn rules_hold_for_what_is_known_at_run_time() {
+    fn rules_match_run_time_values() {
         for (expected, good, bad) in [
             (json!({"$any": true}), json!(""), json!(null)),
             (json!({"$has": "ver"}), json!("verify"), json!("full")),
@@ -100,7 +100,7 @@ mod tests {
             assert!(differences(&expected, Some(&good)).is_empty(), "{expected} {good}");
             assert!(!differences(&expected, Some(&bad)).is_empty(), "{expected} {bad}");
         }
-        assert!(!meets(json!({"$most": 1}), json!(1)), "a rule that nobody knows");
+        assert!(!meets(json!({"$most": 1}), json!(1)), "an unknown rule must not match");
         assert!(!meets(json!({"$least": "x"}), json!("y")), "no bound");
     }
 }

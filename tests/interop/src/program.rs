@@ -9,12 +9,12 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// Far beyond what anything here takes; a program that ends is noticed at once.
+/// Far longer than any wait needs. A program that exits is detected without waiting for it.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The last lines are told when something is waited for in vain.
+/// How many of the last output lines an error message shows.
 const LINES_SHOWN: usize = 12;
 
-/// It ends with this value.
+/// A child process, which is killed when this value is dropped.
 pub struct Program {
     child: Child,
     input: Option<ChildStdin>,
@@ -28,11 +28,11 @@ impl Program {
         let mut child = command.spawn().with_context(|| format!("{command:?}"))?;
         let output = child.stdout.take().context("no output")?;
         let (send, lines) = unbounded_channel();
-        // Read at once, always: who says something is never held up by who listens.
+        // Read continuously, so that the program never blocks on a full pipe.
         tokio::spawn(async move {
             let mut output = BufReader::new(output).lines();
             while let Ok(Some(line)) = output.next_line().await {
-                let read = serde_json::from_str(&line).with_context(|| format!("it said {line:?}"));
+                let read = serde_json::from_str(&line).with_context(|| format!("it printed {line:?}"));
                 if send.send(read).is_err() {
                     return;
                 }
@@ -41,7 +41,7 @@ impl Program {
         Ok(Program { input: child.stdin.take(), child, lines, output: Vec::new() })
     }
 
-    /// Everything that it has said so far.
+    /// All of its output so far.
     pub fn output(&mut self) -> Result<&[Value]> {
         while let Ok(line) = self.lines.try_recv() {
             self.output.push(line?);
@@ -49,7 +49,7 @@ impl Program {
         Ok(&self.output)
     }
 
-    /// Waits until what it has said answers a question.
+    /// Waits until `answer` finds a value in its output.
     pub async fn until<T>(&mut self, what: &str, answer: impl Fn(&[Value]) -> Option<T>) -> Result<T> {
         let end = Instant::now() + TIMEOUT;
         loop {
@@ -58,13 +58,13 @@ impl Program {
             }
             match tokio::time::timeout_at(end.into(), self.lines.recv()).await {
                 Ok(Some(line)) => self.output.push(line?),
-                Ok(None) => bail!("it ended before {what}; its last words:{}", self.output_tail()),
-                Err(_) => bail!("waited {TIMEOUT:?} for {what}; its last words:{}", self.output_tail()),
+                Ok(None) => bail!("it exited before {what}; its last output:{}", self.output_tail()),
+                Err(_) => bail!("waited {TIMEOUT:?} for {what}; its last output:{}", self.output_tail()),
             }
         }
     }
 
-    /// Closes its input and waits for its end, which must be a good one: all that it said.
+    /// Closes its input, waits for a successful exit, and returns all of its output.
     pub async fn leave(mut self) -> Result<Vec<Value>> {
         drop(self.input.take());
         let reading = async {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_is_heard_and_leaves_when_its_input_ends() {
+    async fn output_is_collected_and_the_program_exits_when_its_input_ends() {
         let mut program = shell(r#"echo '{"event":"here"}'; cat; echo '{"event":"left"}'"#);
         let count = program.until("a word", |output| Some(output.len()).filter(|count| *count > 0));
         assert_eq!(count.await.unwrap(), 1);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_ends_or_babbles_is_told() {
+    async fn early_exit_and_invalid_output_are_errors() {
         let never = |_: &[Value]| None::<()>;
         let message = shell(r#"echo '{"a":1}'"#).until("rain", never).await.unwrap_err().to_string();
         assert!(message.contains("rain") && message.contains(r#"{"a":1}"#), "{message}");

@@ -12,7 +12,7 @@ use tonic_types::StatusExt;
 
 use crate::cases::Case;
 
-/// The parts of an answer that a service does not hear of from its fleet.
+/// The parts of a response that `Fleet::resolve` does not return.
 const UNREPORTED: [&str; 5] = [
     "/answer/freshness",
     "/answer/explanation",
@@ -21,14 +21,14 @@ const UNREPORTED: [&str; 5] = [
     "/metadata",
 ];
 
-/// A claim, in a network: all that a service asks its fleet.
+/// A claim and a network, which is all that `Fleet::resolve` can express.
 pub struct ResolveQuery {
     selector: String,
     pub network: String,
 }
 
 impl ResolveQuery {
-    /// None when the case wants more than that, or something else.
+    /// `None` if the case needs any other call or option.
     pub fn of(case: &Case) -> Option<ResolveQuery> {
         let request = case.request.as_object().filter(|_| case.call == "Resolve")?;
         let is_plain = request.keys().all(|key| key == "claim" || key == "network");
@@ -41,7 +41,7 @@ impl ResolveQuery {
         })
     }
 
-    /// What a service hears of it.
+    /// Runs the query through `Fleet::resolve`, and reports the result.
     pub async fn ask(&self, fleet: &Fleet) -> Value {
         let lookup = async { fleet.resolve(&Selector::parse(&self.selector)?).await };
         let mut outcome = match lookup.await {
@@ -77,12 +77,12 @@ impl ResolveQuery {
     }
 }
 
-/// What of a fleet's errors the registry calls what.
+/// Maps a client error to the registry's status code and reason.
 fn failed(error: &Error) -> Value {
     let (code, reason, fields) = match error {
         Error::Unknown(_) => ("NOT_FOUND", "TENANT_NOT_FOUND", vec![]),
         Error::NotServing { .. } => ("FAILED_PRECONDITION", "TENANT_NOT_SERVING", vec![]),
-        // It was not even sent.
+        // The client rejected the selector without sending it.
         Error::Invalid { .. } => ("INVALID_ARGUMENT", "BAD_FIELD", vec!["claim.key"]),
         Error::Retry(rpc_error) | Error::Denied(rpc_error) | Error::Refused(rpc_error) => {
             return refused(rpc_error.status());
@@ -92,7 +92,7 @@ fn failed(error: &Error) -> Value {
     json!({"code": code, "reason": reason, "fields": fields, "message": error.to_string()})
 }
 
-/// What came of the call itself.
+/// Runs a case as a raw call, and reports the result.
 pub async fn ask(api: &Api, case: &Case) -> Result<Value> {
     let mut resolver = api.resolver();
     match case.call.as_str() {
@@ -125,7 +125,7 @@ fn outcome_json<T: Message>(case: &Case, answered: Result<Response<T>, Status>) 
     })
 }
 
-/// proto3's JSON, with the names of the fields as the proto files write them.
+/// The response in proto3's JSON form, with the field names of the proto files.
 fn shown(case: &Case, answer: &impl Message) -> Result<Value> {
     let mut message = DynamicMessage::new(kind(&format!("{}Response", case.call))?);
     message.transcode_from(answer)?;
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_written_as_grpc_writes_them() {
+    fn code_names_use_grpc_spelling() {
         assert_eq!(code_name(Code::NotFound), "NOT_FOUND");
         assert_eq!(code_name(Code::Internal), "INTERNAL");
     }

@@ -5,14 +5,14 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// A language that a program of ours is written in.
+/// The language of a test program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
     Python,
     Node,
 }
 
-/// Libraries as they were locked, and stubs that are made anew each time.
+/// The locked libraries, and stubs that are regenerated for each run.
 pub struct Toolchain {
     kept: PathBuf,
     stubs: tempfile::TempDir,
@@ -24,7 +24,7 @@ pub fn root() -> PathBuf {
 }
 
 impl Toolchain {
-    /// Has them installed when they are not there yet.
+    /// Installs them if necessary.
     pub fn ready() -> Result<Toolchain> {
         let script = root().join("scripts/interop.sh");
         let kept = output(&mut Command::new(script))?;
@@ -33,7 +33,7 @@ impl Toolchain {
         Ok(tools)
     }
 
-    /// A program of the language's folder.
+    /// A command that runs a program in the language's folder.
     pub fn command(&self, language: Language, program: &str) -> tokio::process::Command {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = match language {
@@ -45,7 +45,8 @@ impl Toolchain {
                 .env("PYTHONPATH", self.stubs.path())
                 .env("PYTHONDONTWRITEBYTECODE", "1")
                 .arg(folder.join(format!("python/{program}.py"))),
-            // Here nodes and databases are addresses: that TLS has no name for those is said on each connection.
+            // Nodes and databases have IP addresses here. Node would warn on each connection that SNI does not allow
+            // them.
             Language::Node => command
                 .env("NODE_PATH", self.kept.join("node_modules"))
                 .env("REEVE_PROTO", root().join("proto"))

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-/// Holds what was said of a watch against the revisions of changes that it must have heard. It lists once; whatever
-/// ends a stream, the next one goes on after the last revision, and nothing comes twice.
+/// Checks a program's watch events against the revisions that it must have received. It must list once, resume each
+/// stream after its last revision, and receive nothing twice.
 pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut stands_at = 0;
     let mut listed = None;
@@ -12,7 +12,7 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     for line in output.iter().filter(|line| line["event"] == "watch") {
         let revision = || line["revision"].as_u64().with_context(|| format!("no revision: {line}"));
         match line["kind"].as_str().unwrap_or_default() {
-            "opened" => ensure!(revision()? == stands_at, "it stood at {stands_at}: {line}"),
+            "opened" => ensure!(revision()? == stands_at, "its last revision was {stands_at}: {line}"),
             "initial_done" => {
                 ensure!(listed.is_none(), "it lists again: {line}");
                 stands_at = revision()?;
@@ -28,12 +28,12 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
                 stands_at = stands_at.max(revision()?);
             }
             "broken" => {}
-            _ => bail!("it lost its place: {line}"),
+            _ => bail!("the watch could not resume: {line}"),
         }
     }
     let listed = listed.context("it never listed")?;
     for change in changes.iter().filter(|change| **change > listed) {
-        ensure!(received.contains(change), "change {change} was not heard: {received:?}");
+        ensure!(received.contains(change), "change {change} was not received: {received:?}");
     }
     Ok(())
 }
@@ -61,35 +61,35 @@ mod tests {
     ];
 
     #[test]
-    fn a_watch_that_resumes_where_it_stood_lost_nothing() {
+    fn watch_that_resumes_after_its_last_revision_passes() {
         verify(&watch(&GOOD), &[9, 11, 13]).unwrap();
     }
 
     #[test]
-    fn a_change_that_was_not_heard_is_missed() {
+    fn missing_change_is_detected() {
         for changes in [[11, 12], [13, 14]] {
             let message = verify(&watch(&GOOD), &changes).unwrap_err().to_string();
-            assert!(message.contains("was not heard"), "{message}");
+            assert!(message.contains("was not received"), "{message}");
         }
     }
 
     #[test]
-    fn damage_is_found() {
+    fn invalid_event_sequences_are_detected() {
         for (at, line) in [
-            (2, ("delta", 10)),        // the listing has no end
-            (3, ("delta", 10)),        // what was listed comes again
-            (4, ("bookmark", 9)),      // time runs back
-            (4, ("lagged", 11)),       // too slow
-            (4, ("compacted", 11)),    // too late
-            (6, ("opened", 0)),        // it begins again
-            (6, ("opened", 11)),       // it asks for what it has
+            (2, ("delta", 10)),        // the listing never completes
+            (3, ("delta", 10)),        // a listed revision is repeated
+            (4, ("bookmark", 9)),      // the revision decreases
+            (4, ("lagged", 11)),       // the watcher fell behind
+            (4, ("compacted", 11)),    // its history is gone
+            (6, ("opened", 0)),        // it restarts from zero
+            (6, ("opened", 11)),       // it resumes too early
             (7, ("initial_done", 13)), // it lists again
-            (7, ("delta", 12)),        // a bookmark's change comes again
+            (7, ("delta", 12)),        // a change at a bookmarked revision
         ] {
             let mut lines = GOOD;
             lines[at] = line;
             assert!(verify(&watch(&lines), &[]).is_err(), "{line:?} at {at} passed");
         }
-        assert!(verify(&[], &[]).is_err(), "nothing was said at all");
+        assert!(verify(&[], &[]).is_err(), "empty output must fail");
     }
 }

@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use super::{connection_args, service_config};
 
-/// Every case is as the table says; what is not is told whole.
+/// Checks the results against the cases, and reports all differences at once.
 pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<()> {
     let mut wrong = Vec::new();
     for case in cases {
         let outcome: Vec<_> = seen.iter().filter(|line| line["name"] == case.name.as_str()).collect();
-        ensure!(!outcome.is_empty(), "{language} says nothing of {:?}", case.name);
+        ensure!(!outcome.is_empty(), "{language} has no result for {:?}", case.name);
         let found = outcome.iter().flat_map(|outcome| verify(case, outcome));
         wrong.extend(found.map(|why| format!("{}: {why}", case.name)));
     }
@@ -21,7 +21,7 @@ pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<(
     Ok(())
 }
 
-/// Each case by its call; and what a service asks its fleet, as it asks it.
+/// Runs each case as a raw call, and also through `Fleet::resolve` where possible.
 pub(super) async fn run_with_rust(world: &TestFleet, cases: &[Case]) -> Result<Vec<Value>> {
     let (mut seen, mut by_fleet) = (Vec::new(), 0);
     for case in cases {
@@ -66,8 +66,8 @@ async fn run_with(
     Program::start(command)?.leave().await
 }
 
-/// The shipped config names the service whose health is asked for. Python believes what it hears, and calls no node
-/// that does not know the service; Node does not ask.
+/// The shipped config enables health checks for a named service. Python obeys them, and calls no node that does not
+/// know that service. Node makes no health checks.
 pub(super) async fn only_python_asks_for_health(
     world: &TestFleet,
     tools: &Toolchain,
@@ -76,9 +76,9 @@ pub(super) async fn only_python_asks_for_health(
     let shipped = std::fs::read_to_string(service_config())?;
     let unknown =
         shipped.replace("\"serviceName\": \"reeve.v1.ResolverService\"", "\"serviceName\": \"nobody\"");
-    // Who waits in vain need not wait long.
+    // Shorten the timeout, because Python's call is expected to time out.
     let hasty = unknown.replace("\"timeout\": \"10s\"", "\"timeout\": \"2s\"");
-    ensure!(unknown != shipped && hasty != unknown, "nothing was planted: {shipped}");
+    ensure!(unknown != shipped && hasty != unknown, "the config was not modified: {shipped}");
     let config = world.identities().join("service-config.json");
     for (language, planted, code) in
         [(Language::Python, hasty, "DEADLINE_EXCEEDED"), (Language::Node, unknown, "OK")]

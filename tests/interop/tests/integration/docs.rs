@@ -100,15 +100,15 @@ fn repeated(config: &Value) -> Result<Vec<String>> {
                 continue;
             };
             let is_change = found.input().get_field_by_name("request_id").is_some();
-            ensure!(!is_change && !found.is_server_streaming(), "{name} is repeated");
+            ensure!(!is_change && !found.is_server_streaming(), "{name} is retried");
             let after = &policy["retryableStatusCodes"];
-            ensure!(*after == json!(["UNAVAILABLE"]), "{name} is repeated after {after}");
+            ensure!(*after == json!(["UNAVAILABLE"]), "{name} is retried after {after}");
             methods.push(found.name().to_owned());
         }
     }
     let health = config["healthCheckConfig"]["serviceName"].as_str();
     let served = pool.get_service_by_name(health.unwrap_or_default());
-    ensure!(served.is_some(), "nobody serves {health:?}");
+    ensure!(served.is_some(), "the health check names the unknown service {health:?}");
     Ok(methods)
 }
 
@@ -120,7 +120,7 @@ fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
 fn the_shipped_config_retries_only_idempotent_calls() {
     let shipped = read("deploy/clients/service-config.json");
     let check_edit = |from: &str, to: &str| {
-        assert!(shipped.contains(from), "nothing was planted: {from}");
+        assert!(shipped.contains(from), "the config does not contain {from}");
         repeated(&serde_json::from_str(&shipped.replace(from, to)).unwrap())
     };
     assert_eq!(

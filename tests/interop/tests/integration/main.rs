@@ -38,7 +38,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     for language in LANGUAGES {
         node_failures::lives(&world, &tools, language).await.with_context(|| format!("{language:?}"))?;
     }
-    // Last: these do not say that they leave.
+    // Run these last, because their services exit without releasing their credentials.
     for language in LANGUAGES {
         node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
             .await
@@ -52,7 +52,7 @@ fn service_config() -> PathBuf {
     root().join("deploy/clients/service-config.json")
 }
 
-/// What every program is told first. Node holds a node's identity against the cluster's name; Python, its host.
+/// The first arguments of every program. Node verifies a node's identity by the cluster's name, and Python by its host.
 fn connection_args(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
     let mut all = vec![world.nodes().into(), identity.into()];
     if language == Language::Node {

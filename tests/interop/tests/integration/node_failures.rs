@@ -13,11 +13,11 @@ use serde_json::Value;
 use super::{DOMAIN, connection_args, service_config};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than anything here waits: a change of the credential that ends before was acknowledged.
+/// Longer than any wait here, so a rotation can end only when the client acknowledges it.
 const GRACE: Duration = Duration::from_secs(600);
 const TENANT: &str = "cho-ray";
 
-/// A service at work, through a bad day.
+/// Runs a service through a killed leader, a credential rotation and a frozen node.
 pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<()> {
     let mut service = start(world, tools, language)?;
     let version = service.until("a connection", |output| connected(output).last().copied()).await?;
@@ -48,11 +48,11 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     ensure!(failed.is_empty(), "calls failed: {failed:?}");
     ensure!(connected(&output) == [version, version + 1], "{:?}", connected(&output));
     verify_watch(&output, &changes)?;
-    ensure!(holders(world).await? == 0, "it left, and still counts as one who holds a credential");
+    ensure!(holders(world).await? == 0, "it has exited, but still counts as holding a credential");
     Ok(())
 }
 
-/// A node without a majority goes on with its bookmarks, which say how old its word is: the watch must not stay there.
+/// A node without a quorum keeps sending bookmarks with growing staleness. The watch must leave that node.
 pub(super) async fn leaves_a_node_that_is_alone(
     world: &TestFleet,
     tools: &Toolchain,
@@ -81,7 +81,7 @@ fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Pro
     Program::start(command)
 }
 
-/// It takes the service's watch along. Who died, and the changes that were acknowledged before and after.
+/// Kills the leader, which serves the watch. Returns its id, and the revisions acknowledged before and after.
 async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u64, Vec<u64>)> {
     let victim = lead_from_the_watched_node(world, service).await?;
     let mut changes = Vec::new();
@@ -106,13 +106,13 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
     Ok((victim, changes))
 }
 
-/// The versions that it has connected with, each over TLS.
+/// The credential versions with which it has connected over TLS.
 fn connected(output: &[Value]) -> Vec<u64> {
     let all = output.iter().filter(|line| line["event"] == "connected" && line["encrypted"] == true);
     all.filter_map(|line| line["version"].as_u64()).collect()
 }
 
-/// The node that its watch hangs on, by its last word.
+/// The node that serves its watch, according to the last watch event.
 fn watched_node(output: &[Value]) -> Option<u64> {
     let last = output.iter().rfind(|line| line["event"] == "watch")?;
     last["node"].as_u64()
@@ -132,7 +132,7 @@ fn names(line: &Value, node: u64) -> bool {
     line["nodes"].as_array().is_some_and(|nodes| nodes.contains(&node.into()))
 }
 
-/// From now on each node answers, and has seen all that was acknowledged: the next one may die.
+/// Waits until every node has served a linearizable resolve, so that another node may fail.
 async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     let from = service.output()?.len();
     for node in world.fleet.nodes() {
@@ -146,7 +146,7 @@ async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     Ok(())
 }
 
-/// It neither answers nor hangs up, until somebody else watches and answers for the service.
+/// Freezes the node that serves the watch, until the service watches and resolves through the others.
 async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<()> {
     let frozen = service.until("a watch", watched_node).await?;
     let node = world.fleet.node(frozen)?;
@@ -162,7 +162,7 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
     gone_on
 }
 
-/// Of both levels, from a line on.
+/// Waits for a bounded and a linearizable response from other nodes, after output line `from`.
 async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> Result<()> {
     for level in ["bounded", "linearizable"] {
         let description = format!("{level} answers of the others alone");
@@ -171,10 +171,10 @@ async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> 
     Ok(())
 }
 
-/// Hands leadership to the node that the watch hangs on: who dies is the leader, and takes the watch along.
+/// Transfers leadership to the node that serves the watch, so that killing the leader also breaks the watch.
 async fn lead_from_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<u64> {
     until("the watched node to lead", TIMEOUT, async || {
-        let watched = watched_node(service.output()?).context("its watch is silent")?;
+        let watched = watched_node(service.output()?).context("its watch has sent no event")?;
         let leader = world.fleet.leader().await?;
         if leader.id() == watched {
             return Ok(Some(watched));

@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{DOMAIN, connection_args, service_config};
 
-/// Also this machine, and in no certificate.
+/// Another loopback address, which no certificate names.
 const OTHER_HOST: &str = "127.0.0.2";
 
-/// A database under a host that its certificate does not name, or with a root that did not sign it, gets no password.
+/// Checks that a database gets no password if its certificate has the wrong host or an untrusted root.
 pub(super) async fn verifies(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<()> {
     let port = world.fleet.postgres("vn-1")?.advertised_port();
     let detour = TcpListener::bind((OTHER_HOST, 0)).await?;
@@ -21,7 +21,7 @@ pub(super) async fn verifies(world: &TestFleet, tools: &Toolchain, language: Lan
     let leading = tokio::spawn(async move {
         while let Ok((mut from, _)) = detour.accept().await {
             let mut to = TcpStream::connect(("127.0.0.1", port)).await?;
-            // Either side may hang up as it likes.
+            // Either side may close the connection, so ignore errors.
             let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
         }
         std::io::Result::Ok(())

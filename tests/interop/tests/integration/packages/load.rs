@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::driver::Driver;
 
-/// For each driver.
+/// The number of workers for each driver.
 const WORKERS: usize = 6;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -71,7 +71,7 @@ impl Load {
         load
     }
 
-    /// Waits for so many more replies from each driver.
+    /// Waits for `more` further replies from each driver.
     pub(super) async fn advance(&mut self, more: usize) -> Result<()> {
         let counts = |replies: &[Arc<AtomicUsize>]| -> Vec<usize> {
             replies.iter().map(|count| count.load(Ordering::Relaxed)).collect()

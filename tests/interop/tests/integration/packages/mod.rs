@@ -125,7 +125,7 @@ impl Contract {
                 fields: [("beds".to_owned(), prost_types::Value { kind: Some(beds) })].into(),
             });
             operations.push((slug, tenants::create(api, order).await?));
-            // With all of them under way at once, the first could take as long as the last.
+            // Limit the concurrency, or the first onboarding could take as long as the last.
             if let Some(earlier) = number.checked_sub(ONBOARDING_AT_ONCE) {
                 done(&world, Some(operations[earlier].1.clone())).await?;
             }
@@ -262,7 +262,7 @@ impl Contract {
     }
 
     async fn move_tenant(&mut self) -> Result<()> {
-        // Only now, because a store gives every tenant a backup.
+        // Add the stores only now, because a store triggers a backup of every tenant.
         self.world.fleet.add_backup_stores(0).await?;
         let tenant = self.tenants[1].clone();
         self.writes_reach(&tenant, "us-1").await?;
@@ -304,7 +304,7 @@ impl Contract {
 
     /// Reads go to the standby while there is one. Then the primary's host is lost.
     async fn failover(&mut self) -> Result<()> {
-        // Only now, because a standby slows down onboarding.
+        // Add the standby only now, because it slows down onboarding.
         self.world.fleet.add_member("vn-1", "vn").await?;
         let fleet = &self.world.fleet;
         let (tenant, old) = (&self.tenants[0], fleet.wait_replicated("vn-1").await?.name());

@@ -120,7 +120,7 @@ async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken)
     };
     fleet.api().identities().revoke_enrollment_token(revoke).await?;
     is_refused(fleet, old, issuer.sign(json!({}))?, "token").await?;
-    // With the pins swapped, only the second fits, as after the switch.
+    // With the pins swapped, only the second one matches, as it will after the root has changed.
     let text = new.to_string();
     let parts: Vec<&str> = text.rsplitn(3, '_').collect();
     Ok(format!("{}_{}_{}", parts[2], parts[0], parts[1]).parse()?)
@@ -151,7 +151,7 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
     };
     done(api.backups().clone_tenant(clone).await?.into_inner().operation).await?;
     for (filter, slugs) in [
-        // First, so that every client is known to have the copy.
+        // Run this case first, to confirm that every client sees the copy.
         (json!({"copies": true}), json!(["a", "b", "copy"])),
         (json!({}), json!(["a", "b"])),
         (json!({"channel": "visits"}), json!(["a"])),

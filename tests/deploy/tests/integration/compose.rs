@@ -54,12 +54,12 @@ pub fn with_stack(
 }
 
 fn define(container: &mut Container, name: &str, service: &Value, stack: &Containers<'_>) -> Result<()> {
-    // Without `hostname`, Docker makes one up.
+    // Without `hostname`, Docker generates one.
     let hostname = service["hostname"].as_str().map_or(format!("{name}-3f9a"), str::to_owned);
     container.names = vec![hostname, name.to_owned()];
     container.command = [strings(&service["entrypoint"]), strings(&service["command"])].concat();
     container.probe = strings(&service["healthcheck"]["test"]).into_iter().skip(1).collect();
-    // Others fill this disk too.
+    // Other programs share this disk, so allow little free space.
     container.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
     for (key, value) in service["environment"].as_object().into_iter().flatten() {
         container.env.push(format!("{key}={}", text(value)));
@@ -98,7 +98,7 @@ fn up(stack: &mut Containers<'_>) -> Result<()> {
     wait_replicated(stack).map(drop)
 }
 
-/// Returns the primary.
+/// Waits until the group is replicated, and returns the primary.
 pub fn wait_replicated(stack: &Containers<'_>) -> Result<String> {
     wait("two standbys", || replicated(&stack.reeve("group get db")?))
 }

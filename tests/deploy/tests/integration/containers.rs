@@ -32,7 +32,7 @@ fn the_guide_works_through_a_killed_primary_and_a_full_restart() -> Result<()> {
         check_secrets(stack)?;
 
         let primary = wait_replicated(stack)?;
-        // On a standby: a primary may lose its lease on a loaded machine.
+        // Crash a standby's agent, because a primary may lose its lease on a loaded machine.
         crash_agent(stack, MEMBERS.iter().find(|name| **name != primary).unwrap())?;
 
         let primary = wait_replicated(stack)?;
@@ -72,12 +72,12 @@ fn follow_guide(stack: &Engine) -> Result<String> {
     Ok(read.context("the guide reads no row")?.to_owned())
 }
 
-/// Returns the primary.
+/// Waits until the group is replicated, and returns the primary.
 fn wait_replicated(stack: &Engine) -> Result<String> {
     wait("two standbys", || replicated(&stack.reeve("group get db")?))
 }
 
-/// Used invitations are withdrawn, and no node stores the root key in its volume.
+/// Checks that used invitations are removed, and that no node stores the root key in its volume.
 fn check_secrets(stack: &Engine) -> Result<()> {
     wait("used invitations to be withdrawn", || {
         let left = stack.sh("admin", "cd /published && find . -type f")?;
@@ -88,7 +88,7 @@ fn check_secrets(stack: &Engine) -> Result<()> {
     Ok(())
 }
 
-/// The entrypoint starts another agent, and PostgreSQL keeps running.
+/// Crashes an agent. The entrypoint must start another, and PostgreSQL must keep running.
 fn crash_agent(stack: &Engine, member: &str) -> Result<()> {
     let postmaster = format!("head -n 1 {STATE}/postgres/postmaster.pid");
     let before = stack.sh(member, &postmaster)?;
@@ -104,7 +104,7 @@ fn crash_agent(stack: &Engine, member: &str) -> Result<()> {
 }
 
 fn check_registry_backup(stack: &Engine) -> Result<()> {
-    // The exit code also depends on the other checks, such as the speed of this machine's disk.
+    // Ignore the exit code, which also depends on other checks, such as the speed of this machine's disk.
     let report = stack.sh("admin", "reeve cluster check -o json || true")?;
     let report: Value = serde_json::from_str(&report)?;
     let check = list(&report["checks"]).find(|check| check["question"] == "there is a recent backup");
@@ -118,7 +118,7 @@ fn down(stack: &Engine) -> Result<()> {
     stack.compose("stop")?;
     for line in stack.compose("ps --all --format json")?.lines() {
         let container: Value = serde_json::from_str(line)?;
-        // The compose file lets SeaweedFS be killed.
+        // The compose file allows SeaweedFS to be killed, so ignore its exit code.
         ensure!(container["ExitCode"] == 0 || container["Service"] == "s3", "{container}");
     }
     let logs = stack.save_logs()?;

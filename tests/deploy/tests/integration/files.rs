@@ -47,11 +47,11 @@ fn the_units_are_valid_and_hardened() -> Result<()> {
         fs::write(dir.path().join(unit), shipped.replace("=/usr/bin/", &format!("={}", programs.display())))?;
     }
     for unit in units.iter().map(|unit| dir.path().join(unit)) {
-        // It reports an unknown setting, and still succeeds.
+        // `systemd-analyze verify` succeeds even if it reports an unknown setting.
         let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
         let warnings = String::from_utf8_lossy(&verified.stderr);
         ensure!(verified.status.success() && !warnings.contains("reeve"), "{warnings}");
-        // An exposure below 3.0 of 10.
+        // Require an exposure score below 3.0 out of 10.
         run(Command::new("systemd-analyze")
             .args(["security", "--offline=yes", "--threshold=29"])
             .arg(&unit))?;

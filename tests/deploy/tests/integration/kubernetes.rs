@@ -75,7 +75,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
         wait_healthy(&pods)?;
         pods.check_row()?;
 
-        // Without its volume the admin pod waits for a person, who follows the guide.
+        // After losing its volume, the admin pod waits for an operator to follow the guide.
         replace_with_empty_volume(&mut pods, ADMIN)?;
         wait("the admin pod to run", || pods.sh(ADMIN, "true"))?;
         let token = "reeve-registry --config /var/lib/reeve/registry.toml admin-token --name admin --out /tmp/admin.token >&2
@@ -92,7 +92,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
     })
 }
 
-/// Returns the primary.
+/// Waits until the cluster and the group are healthy, and returns the primary.
 fn wait_healthy(pods: &Containers<'_>) -> Result<String> {
     pods.wait_ready()?;
     wait("three voters", || three_voters(&pods.reeve("cluster status")?))?;
@@ -126,7 +126,7 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
     pod.env.extend(known.iter().map(|(key, value)| format!("{key}={value}")));
     // There is no memory limit for the agent to size PostgreSQL by.
     pod.env.push("REEVE_AGENT_POSTGRES__MEMORY=256MB".to_owned());
-    // Others fill this disk too.
+    // Other programs share this disk, so allow little free space.
     pod.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
 
     for mount in list(&container["volumeMounts"]) {

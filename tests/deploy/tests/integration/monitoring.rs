@@ -46,7 +46,7 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
     })
 }
 
-/// The rules' own tests cover how long each condition must hold. Here that is five seconds.
+/// Shortens every alert's `for` to five seconds. The rules' own tests cover the real durations.
 fn shorten_alert_delays(stack: &mut Containers<'_>) -> Result<()> {
     let rules = stack.volume("rules")?;
     for entry in fs::read_dir(repo("deploy/prometheus"))? {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::fixture::sandbox::{Network, Sandbox, bind, clean_env};
 use crate::fixture::{back_up_and_restore, replicated, repo, run, skip, text, three_voters, tool, wait};
 
-/// The project's aim, from packages to a first tenant.
+/// The target for the number of commands from installing the packages to the first tenant.
 const COMMANDS_MAX: usize = 12;
 const NO_CLUSTER: &str = "/etc/postgresql-common/createcluster.d/reeve-agent.conf";
 const POSTMASTER: &str = "head -n 1 /var/lib/reeve-agent/postgres/postmaster.pid";
@@ -85,7 +85,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
                     ensure!(host.sh(AGENT)? != agent, "it still runs");
                     host.sh("systemctl is-active reeve-agent")
                 })?;
-                // Longer than a lease.
+                // Wait for longer than a lease.
                 std::thread::sleep(std::time::Duration::from_secs(4));
                 ensure!(
                     healthy()? == index && host.sh(&others)? == before,

@@ -58,7 +58,7 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     let rows = site.sql("SELECT count(*) FROM patient")?;
     ensure!(rows == written.to_string(), "{rows} of {written} rows");
 
-    // Old programs against the upgraded cluster.
+    // The old programs must work against the upgraded cluster.
     site.create_tenant("after")?;
     site.current("secret rotate after")?;
     site.old("secret rotate before --grace 10s")?;
@@ -75,7 +75,7 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
 }
 
 #[test]
-fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it() -> Result<()> {
+fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working() -> Result<()> {
     let Some(old) = from_script(&mut Command::new(repo("scripts/last-release.sh")))? else {
         return Ok(());
     };
@@ -92,7 +92,7 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
         node.respawn()?;
         wait("the node to vote", || three_voters(&site.old_json("cluster status")?))?;
     }
-    // With the root CA's key that the last release stored.
+    // The renewal uses the root CA's key that the last release stored.
     site.current("ca renew")?;
     let first = site.current_json("ca status")?["issuing"]["sha256"].clone();
 
@@ -109,9 +109,10 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
         let mut client = Client(
             service("bench connect before.example --rounds 1000000000").stderr(Stdio::null()).spawn()?,
         );
-        // The benchmark renews only in memory. This renews the files, with which the last command connects anew.
+        // The benchmark client renews only in memory. This process renews the files, which the last command uses to
+        // connect.
         let _renewer = Client(service("service-file watched.conf --watch").stderr(Stdio::null()).spawn()?);
-        // The CA that signed their first certificates has expired by the time that its third successor appears.
+        // Wait for three renewals. By then the CA that signed the clients' first certificates has expired.
         let mut seen = vec![site.current_json("ca status")?["issuing"]["sha256"].clone()];
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| load.run(&site));
@@ -132,7 +133,7 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
         ensure!(seen[3] != first);
         site.create_tenant("after")
     };
-    // A person's certificate is renewed once an hour, which these CAs do not last.
+    // A person's certificate is renewed at most once an hour, but these CAs expire sooner.
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -158,7 +159,7 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     let leader = site.old_json("cluster status")?["leader_id"].as_u64().context("no leader")?;
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     load.wait_progress()?;
-    // Until the last node is upgraded, any can go back.
+    // Until the last node is upgraded, any node can be downgraded.
     for (id, program) in [(first, &new), (second, &new), (first, &old), (first, &new), (leader, &new)] {
         ensure!(version()? == Some(OLD_VERSION), "the cluster version rose too early");
         let node = &mut nodes[id as usize - 1];
@@ -177,7 +178,7 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     })?;
     site.create_tenant("by-the-old-agent")?;
 
-    // A scan changes its tenant's etag, so scanning the load's tenant could refuse the load's next change.
+    // A scan changes a tenant's etag, which could fail the load's next change, so use a separate tenant.
     site.create_tenant("idle")?;
     // The signal of `systemctl restart`. It leaves PostgreSQL running.
     let data_dir = site.dir.join("db/postgres");
@@ -240,7 +241,7 @@ struct Site<'a> {
     dir: &'a Path,
     /// The folder of the last release's programs.
     old: &'a Path,
-    /// Three for each node, then PostgreSQL's and the agent's.
+    /// Three ports for each node, then PostgreSQL's and the agent's.
     ports: Vec<u16>,
 }
 

@@ -6,6 +6,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
+use reeve_domain::group::replication::Lsn;
+use reeve_storage::backup::wal::parse_lsn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zeroize::Zeroizing;
 
@@ -248,9 +250,8 @@ impl Connection {
     /// Asks for the transactions that commit at or after `lsn`.
     pub async fn start(&mut self, slot: &str, lsn: u64) -> Result<(), Error> {
         let start = format!(
-            "START_REPLICATION SLOT \"{slot}\" LOGICAL {:X}/{:X} (proto_version '1', {})",
-            lsn >> 32,
-            lsn & 0xffff_ffff,
+            "START_REPLICATION SLOT \"{slot}\" LOGICAL {} (proto_version '1', {})",
+            Lsn(lsn),
             self.publications
         );
         self.query(&start, b'W').await.map(drop)
@@ -386,11 +387,6 @@ fn refusal(fields: &[u8]) -> Error {
 
 fn lost(error: io::Error) -> Error {
     Error::retry("CONNECTION", format!("the replication connection to PostgreSQL failed: {error}"))
-}
-
-fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?)
 }
 
 impl From<Malformed> for Error {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_database::Error;
+use reeve_storage::backup::wal::parse_lsn;
 
 use super::Installation;
 
@@ -57,8 +58,7 @@ impl ControlFile {
 
     /// Where the shutdown checkpoint begins, if the instance was a primary and has written one.
     pub(crate) fn shutdown_lsn(&self) -> Option<u64> {
-        let (high, low) = self.field("Latest checkpoint location").split_once('/')?;
-        let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
+        let lsn = parse_lsn(self.field("Latest checkpoint location"))?;
         (self.field("Database cluster state") == "shut down").then_some(lsn)
     }
 }

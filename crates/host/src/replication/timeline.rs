@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use reeve_domain::group::replication::Lsn;
+use reeve_storage::backup::wal::parse_lsn;
 
 use super::saved::DivergedWal;
 
@@ -39,9 +40,7 @@ impl History {
     pub(super) fn parse(timeline: u32, text: &str) -> io::Result<History> {
         let entry = |line: &str| {
             let mut words = line.split_whitespace();
-            let (ended, (high, low)) = (words.next()?.parse().ok()?, words.next()?.split_once('/')?);
-            let hex = |digits| u64::from_str_radix(digits, 16).ok();
-            Some((ended, hex(high)? << 32 | hex(low)?))
+            Some((words.next()?.parse().ok()?, parse_lsn(words.next()?)?))
         };
         let (mut timelines, mut start) = (Vec::new(), 0);
         let lines = text.lines().map(str::trim);

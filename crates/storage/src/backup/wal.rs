@@ -36,3 +36,21 @@ pub fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_lsn_is_two_hexadecimal_numbers() {
+        for (text, expected) in [
+            ("0/15165D0", Some(0x0151_65d0)),
+            ("1A/0302cba0", Some(0x1a_0302_cba0)),
+            ("15165D0", None),
+            ("0/", None),
+            ("0/G", None),
+        ] {
+            assert_eq!(parse_lsn(text), expected, "{text}");
+        }
+    }
+}

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::status::Phase;
 use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, ended};
+use crate::group::replication::Lsn;
 use crate::ids::{Stamp, StreamId};
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -183,7 +184,7 @@ impl Report {
                 News::Accepted => "accepted".to_owned(),
                 News::Refused(_) => "refused".to_owned(),
                 News::Gap(_) => format!("gap after generation {}", update.generation),
-                News::Position(position) => format!("at {}", lsn_text(position.lsn)),
+                News::Position(position) => format!("at {}", Lsn(position.lsn)),
                 News::Applied(edit) => format!("applied edit {edit}"),
                 News::Checked { proposal, error } if error.is_empty() => format!("accepted edit {proposal}"),
                 News::Checked { proposal, .. } => format!("refused edit {proposal}"),
@@ -193,11 +194,6 @@ impl Report {
         });
         parts.collect::<Vec<_>>().join(", ")
     }
-}
-
-/// As PostgreSQL writes it.
-pub fn lsn_text(lsn: u64) -> String {
-    format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
 }
 
 pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {

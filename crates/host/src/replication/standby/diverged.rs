@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::process::Stdio;
 
 use reeve_domain::group::replication::Lsn;
+use reeve_storage::backup::wal::parse_lsn;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use crate::replication::member::Member;
@@ -83,8 +84,7 @@ impl CommitCounter {
 fn parse(line: &str) -> Option<(&str, u32, u64, &str)> {
     let (head, description) = line.strip_prefix("rmgr: ")?.split_once(", desc: ")?;
     let field = |name: &str| Some(head.split_once(name)?.1.split(',').next()?.trim());
-    let (high, low) = field("lsn:")?.split_once('/')?;
-    let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
+    let lsn = parse_lsn(field("lsn:")?)?;
     Some((head.split(' ').next()?, field("tx:")?.parse().ok()?, lsn, description))
 }
 

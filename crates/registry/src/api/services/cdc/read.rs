@@ -2,8 +2,8 @@
 
 use reeve_convert::time;
 use reeve_domain::State;
+use reeve_domain::group::replication::Lsn;
 use reeve_domain::ids::StreamId;
-use reeve_domain::stream::cdc::report::lsn_text;
 use reeve_domain::stream::cdc::status::{self, Phase, View};
 use reeve_domain::stream::cdc::{Definition, Refused};
 use reeve_proto::v1::{self, StreamState};
@@ -136,7 +136,7 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
         state: wire_state(status.phase).into(),
         detail: status.detail.clone(),
         generation: stream.generation,
-        position: position.map(|position| lsn_text(position.lsn)).unwrap_or_default(),
+        position: position.map(|position| Lsn(position.lsn).to_string()).unwrap_or_default(),
         lag_bytes: status.with_lag().map(|seen| seen.lag_bytes),
         lag_seconds: status.with_lag().map(|seen| seen.lag_seconds),
         gap: stream.gap.clone(),

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use hyper::header::{CONTENT_TYPE, COOKIE, HOST, LOCATION, ORIGIN, SET_COOKIE};
 use hyper::{Request, Response};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, v1};
 
@@ -56,7 +57,7 @@ impl Console {
         path: &str,
         fields: &[(&str, &str)],
     ) -> Result<Response<String>> {
-        let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let pairs: Vec<String> =
             fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
         let request = Request::post(path)

@@ -5,6 +5,7 @@
 use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
+use percent_encoding::percent_decode_str;
 use reeve_domain::group::replication::{LEASE_MS, Role};
 use reeve_host::Mode;
 use reeve_host::replication::Status;
@@ -91,7 +92,7 @@ fn lag_limit(query: &str) -> Result<Option<u64>, String> {
 }
 
 fn parse_bytes(text: &str) -> Option<u64> {
-    let text = text.replace("%20", "").replace('+', "").to_ascii_lowercase();
+    let text = percent_decode_str(text).decode_utf8_lossy().replace([' ', '+'], "").to_ascii_lowercase();
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let power = match text[number.len()..].replace("ib", "b").as_str() {
         "" => 0,

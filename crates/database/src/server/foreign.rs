@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use percent_encoding::percent_decode_str;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::net::{TcpStream, UnixStream};
@@ -35,15 +36,8 @@ pub async fn open(options: &PgConnectOptions) -> io::Result<Box<dyn Stream>> {
 /// The password of the options.
 pub fn password(options: &PgConnectOptions) -> Option<Zeroizing<String>> {
     let url = printable(options).to_url_lossy();
-    // Everything but letters and digits is percent-encoded.
-    let mut parts = url.password()?.split('%');
-    let mut bytes = Zeroizing::new(parts.next()?.as_bytes().to_vec());
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    Some(Zeroizing::new(std::str::from_utf8(&bytes).ok()?.to_owned()))
+    let password = percent_decode_str(url.password()?).decode_utf8().ok()?;
+    Some(Zeroizing::new(password.into_owned()))
 }
 
 /// sqlx shows some options only in a URL, and panics if the host or the user does not fit into one.

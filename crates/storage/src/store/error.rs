@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::fmt;
 
+use super::xml;
 use crate::http_client::RequestError;
 
 /// The maximum number of characters shown from a store's error message.
@@ -114,8 +115,8 @@ impl StoreError {
             return StoreError::of_request(request);
         }
         let text = error_chain(error);
-        if let Some(code) = between(&text, "<Code>", "</Code>") {
-            return of_code(code, &text);
+        if let Some(code) = xml::text(&text, "Code") {
+            return of_code(&code, &text);
         }
         if text.contains("redirect") || text.contains("301 ") {
             return StoreError::new(Reason::WrongRegion, "the store redirected the request");
@@ -146,8 +147,8 @@ impl StoreError {
 
     /// Classifies an error response by its status and body.
     pub(super) fn of_page(status: u16, page: &str) -> StoreError {
-        match between(page, "<Code>", "</Code>") {
-            Some(code) => of_code(code, page),
+        match xml::text(page, "Code") {
+            Some(code) => of_code(&code, page),
             None if status >= 500 => StoreError::new(Reason::Busy, format!("the store answers {status}")),
             None => StoreError::new(Reason::Other, format!("the store answers {status}")),
         }
@@ -183,8 +184,8 @@ fn of_code(code: &str, page: &str) -> StoreError {
     };
     // Keep only letters and digits, whatever the store sends.
     let code: String = code.chars().filter(char::is_ascii_alphanumeric).take(60).collect();
-    let what = match between(page, "<Message>", "</Message>").filter(|message| !message.is_empty()) {
-        Some(message) => format!("{what} ({code}: {})", readable(message)),
+    let what = match xml::text(page, "Message").filter(|message| !message.is_empty()) {
+        Some(message) => format!("{what} ({code}: {})", readable(&message)),
         None => format!("{what} ({code})"),
     };
     StoreError::new(reason, what)
@@ -192,17 +193,6 @@ fn of_code(code: &str, page: &str) -> StoreError {
 
 /// A store's message as one short line, without anything that looks like a key.
 fn readable(message: &str) -> String {
-    let entities = [
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&apos;", "'"),
-        ("&#39;", "'"),
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&amp;", "&"),
-    ];
-    let unescape = |text: String, (entity, plain): (&str, &str)| text.replace(entity, plain);
-    let message = entities.into_iter().fold(message.to_owned(), unescape);
     let is_in_word = |c: char| c.is_ascii_alphanumeric() || c == '+';
     let mut shown = String::new();
     for piece in message.split_inclusive(|c| !is_in_word(c)) {
@@ -218,11 +208,6 @@ fn readable(message: &str) -> String {
 
 fn is_local(text: &str) -> bool {
     text.contains("(os error ")
-}
-
-fn between<'a>(text: &'a str, begin: &str, end: &str) -> Option<&'a str> {
-    let rest = &text[text.find(begin)? + begin.len()..];
-    Some(rest[..rest.find(end)?].trim())
 }
 
 /// The first error of type `E` among the causes.

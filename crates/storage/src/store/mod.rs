@@ -16,6 +16,7 @@ mod s3;
 mod settings;
 mod transport;
 mod upload;
+mod xml;
 
 use std::sync::Arc;
 

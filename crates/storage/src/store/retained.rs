@@ -8,7 +8,7 @@ use object_store::signer::SignedUrlOptions;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
 use super::s3::Bucket;
-use super::{Backend, Reason, Store, StoreError};
+use super::{Backend, Reason, Store, StoreError, xml};
 
 /// Whether a store locks what [`Store::put_retained`] writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,10 +78,10 @@ async fn ask(bucket: &Bucket) -> Result<ObjectLock, StoreError> {
 /// Reads the response to `GetObjectLockConfiguration`. A transient failure is returned as an error, so that it cannot
 /// cause a write without a lock.
 fn classify(status: u16, page: &str) -> Result<ObjectLock, StoreError> {
-    let has_code = |code: &str| page.contains(&format!("<Code>{code}</Code>"));
+    let has_code = |code: &str| xml::text(page, "Code").as_deref() == Some(code);
     match status {
-        200 if page.contains("<ObjectLockEnabled>Enabled<") => Ok(ObjectLock::Locked),
-        200 if page.contains("<ObjectLockConfiguration") => Ok(ObjectLock::NotLocked),
+        200 if xml::text(page, "ObjectLockEnabled").as_deref() == Some("Enabled") => Ok(ObjectLock::Locked),
+        200 if !xml::elements(page, "ObjectLockConfiguration").is_empty() => Ok(ObjectLock::NotLocked),
         _ if has_code("ObjectLockConfigurationNotFoundError") => Ok(ObjectLock::NotLocked),
         // A server that does not know the request may answer with a listing.
         200 | 405 | 501 => Ok(ObjectLock::NotChecked),

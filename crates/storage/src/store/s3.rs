@@ -18,6 +18,7 @@ use super::error::{Reason, StoreError};
 use super::retained::ObjectLock;
 use super::settings::{Inline, S3Settings};
 use super::transport::Transport;
+use super::xml;
 use crate::http_client;
 
 /// Retries of one request.
@@ -147,15 +148,10 @@ fn server(bucket: &str, settings: &S3Settings) -> Result<Url, StoreError> {
     Ok(url)
 }
 
-/// Parses a `ListMultipartUploads` response. Reeve's own object keys need no unescaping, and others are ignored.
+/// Parses a `ListMultipartUploads` response.
 fn read_uploads(page: &str) -> Vec<UnfinishedUpload> {
-    let field = |upload: &str, name: &str| {
-        let rest = upload.split_once(&format!("<{name}>"))?.1;
-        Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
-    };
-    let uploads = page.split("<Upload>").skip(1).filter_map(|upload| {
-        let upload = upload.split_once("</Upload>")?.0;
-        Some(UnfinishedUpload { key: field(upload, "Key")?, id: field(upload, "UploadId")? })
+    let uploads = xml::elements(page, "Upload").into_iter().filter_map(|upload| {
+        Some(UnfinishedUpload { key: xml::text(&upload, "Key")?, id: xml::text(&upload, "UploadId")? })
     });
     uploads.collect()
 }

@@ -1,5 +1,7 @@
 //! Builds connection URLs in the syntax of each driver.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
 use crate::connect::login::Login;
 use crate::connect::servers::CONNECT_TIMEOUT_S;
 
@@ -49,11 +51,8 @@ fn address((host, port): &(String, u32)) -> String {
 
 /// Percent-encodes all but RFC 3986's unreserved characters. Drivers disagree on `+`, but all read `%20` and `%2B`.
 fn escape(bytes: &[u8]) -> String {
-    let escape_byte = |byte: &u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    bytes.iter().map(escape_byte).collect()
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    percent_encode(bytes, ENCODED).to_string()
 }
 
 fn escape_path(path: &[u8]) -> String {

@@ -7,10 +7,10 @@ use reeve_domain::monitoring::alert::{RaisedAlert, ReportAlerts};
 use reeve_domain::monitoring::alert_rules::{self, AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Command, State};
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::{NodeRole, Rounds};
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_secs(2);
@@ -24,22 +24,17 @@ struct TermState {
 }
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut term = None;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&node, &mut term).await,
+    while let Some(role) = rounds.next().await {
+        match role {
+            NodeRole::Leader => round(&node, &mut term).await,
+            NodeRole::Follower => term = None,
         }
     }
 }
 
 async fn round(node: &NodeContext, led: &mut Option<TermState>) {
-    if !node.consensus.is_leader() {
-        *led = None;
-        return;
-    }
     let number = node.consensus.term();
     let term = match led {
         Some(term) if term.number == number => term,

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -21,15 +22,8 @@ const COPIES_PER_ROUND: usize = 16;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let mut pause = PAUSE_MIN;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
-        if !node.consensus.is_leader() {
-            continue;
-        }
+    let mut rounds = Rounds::after_pause(PAUSE_MIN, &node, &stop);
+    while rounds.next_as_leader().await {
         let (published, agents, began) = (node.consensus.published(), node.liveness.own(), Instant::now());
         let due = threads::in_background(move || {
             let (state, now) = (&published.state, controllers::now(&published.state));
@@ -43,7 +37,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             expired.chain(scheduled).collect::<Vec<_>>()
         });
         let due = due.await.unwrap_or_default();
-        pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        rounds.set_pause((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
         if !due.is_empty() {
             start(&node, due).await;
         }

@@ -7,6 +7,7 @@ use reeve_domain::cluster::ca::Order;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::Rounds;
 use crate::authority::ca::renewal_time;
 use crate::{NodeContext, policy};
 
@@ -15,22 +16,22 @@ const RETRY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let rounds = async {
-        loop {
-            tokio::time::sleep(EVERY).await;
+    let mut rounds = Rounds::after_pause(EVERY, &node, &stop);
+    let work = async {
+        while rounds.next_as_leader().await {
             if let Err(error) = renew_if_due(&node).await {
                 warn!(error = format!("{error:#}"), "the issuing CA was not renewed; retrying");
                 tokio::time::sleep(RETRY).await;
             }
         }
     };
-    stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(work).await;
 }
 
 async fn renew_if_due(node: &NodeContext) -> anyhow::Result<()> {
     let published = node.consensus.published();
     let is_due = || renewal_time(&published.state).is_some_and(|time| time <= SystemTime::now());
-    if !node.consensus.is_leader() || !is_due() {
+    if !is_due() {
         return Ok(());
     }
     let permit = policy::for_controller(&node.consensus).await?;

@@ -4,33 +4,28 @@ use std::time::Duration;
 
 use reeve_domain::Command;
 use reeve_domain::cluster::version::plan::{Reason, VersionDecision, plan};
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::{NodeRole, Rounds};
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut waits = None;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&node, &mut waits).await,
+    while let Some(role) = rounds.next().await {
+        match role {
+            NodeRole::Leader => round(&node, &mut waits).await,
+            NodeRole::Follower => waits = None,
         }
     }
 }
 
 /// `waits` is the last logged reason why the version cannot be raised, so that a reason is not logged repeatedly.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
-    if !node.consensus.is_leader() {
-        *waits = None;
-        return;
-    }
     let published = node.consensus.published();
     let order = match plan(&published.state, &node.consensus.versions_lately()) {
         VersionDecision::Current => return,

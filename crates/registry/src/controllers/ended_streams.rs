@@ -8,23 +8,22 @@ use reeve_domain::stream::cdc::Order;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::rounds::Rounds;
 use crate::{NodeContext, policy};
 
 const ROUND: Duration = Duration::from_secs(30);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let rounds = async {
-        loop {
-            tokio::time::sleep(ROUND).await;
-            if node.consensus.is_leader()
-                && let Err(error) = round(&node).await
-            {
+    let mut rounds = Rounds::after_pause(ROUND, &node, &stop);
+    let work = async {
+        while rounds.next_as_leader().await {
+            if let Err(error) = round(&node).await {
                 warn!(%error, "ended change streams were not removed; the leader keeps trying");
             }
         }
     };
-    stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(work).await;
 }
 
 async fn round(node: &NodeContext) -> Result<()> {

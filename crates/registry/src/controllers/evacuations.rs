@@ -9,6 +9,7 @@ use reeve_domain::{Command, OperationId};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::rounds::{NodeRole, Rounds};
 use crate::{NodeContext, policy};
 
 const PAUSE_IDLE: Duration = Duration::from_millis(250);
@@ -17,20 +18,16 @@ const PAUSE_BUSY: Duration = Duration::from_millis(10);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let mut pause = PAUSE_IDLE;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
-        pause = PAUSE_IDLE;
-        if !node.consensus.is_leader() {
+    let mut rounds = Rounds::after_pause(PAUSE_IDLE, &node, &stop);
+    while let Some(role) = rounds.next().await {
+        rounds.set_pause(PAUSE_IDLE);
+        if role == NodeRole::Follower {
             continue;
         }
         let due = evacuation::due(&node.consensus.published().state);
         for group in due {
             match advance(&node, group.clone()).await {
-                Ok(()) => pause = PAUSE_BUSY,
+                Ok(()) => rounds.set_pause(PAUSE_BUSY),
                 Err(error) => {
                     warn!(%group, error, "a drain or recovery was not continued; the leader keeps trying")
                 }

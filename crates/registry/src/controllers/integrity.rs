@@ -11,6 +11,7 @@ use reeve_domain::values::Name;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::Rounds;
 use super::{Shared, wall};
 use crate::{NodeContext, policy};
 
@@ -70,14 +71,8 @@ impl IntegrityTracker {
 }
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
-        }
-        if !node.consensus.is_leader() {
-            continue;
-        }
+    let mut rounds = Rounds::after_pause(EVERY, &node, &stop);
+    while rounds.next_as_leader().await {
         let changes = node
             .integrity
             .with_reports(|reports| integrity::plan(&node.consensus.published().state, reports, wall()));

@@ -11,6 +11,7 @@ use reeve_keys::{Edit, KeyProvider};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::{NodeRole, Rounds};
 use crate::NodeContext;
 use crate::policy::{self, Intent};
 
@@ -36,10 +37,10 @@ struct Progress {
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut progress = Progress::default();
-    let rounds = async {
-        loop {
-            tokio::time::sleep(EVERY).await;
-            if !node.consensus.is_leader() {
+    let mut rounds = Rounds::after_pause(EVERY, &node, &stop);
+    let work = async {
+        while let Some(role) = rounds.next().await {
+            if role == NodeRole::Follower {
                 progress = Progress::default();
             } else if let Err(error) = round(&node, &mut progress).await {
                 warn!(error = format!("{error:#}"), "a change of keys is delayed; retrying");
@@ -47,7 +48,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             }
         }
     };
-    stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(work).await;
 }
 
 async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()> {

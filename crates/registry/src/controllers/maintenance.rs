@@ -10,6 +10,7 @@ use reeve_domain::{Command, OperationId, Stamp, State, TenantId};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::rounds::{NodeRole, Rounds};
 use super::wall;
 use crate::{NodeContext, policy};
 
@@ -21,12 +22,9 @@ type Requested = BTreeMap<(MaintenanceId, TenantId), Stamp>;
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut requested = Requested::new();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
-        }
-        if !node.consensus.is_leader() {
+    let mut rounds = Rounds::after_pause(EVERY, &node, &stop);
+    while let Some(role) = rounds.next().await {
+        if role == NodeRole::Follower {
             requested.clear();
             continue;
         }

@@ -25,6 +25,7 @@ mod partial_streams;
 mod replication;
 mod replication_reports;
 mod rotation;
+mod rounds;
 mod sessions;
 mod silence;
 mod usage;

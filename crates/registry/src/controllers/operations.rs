@@ -7,10 +7,11 @@ use std::time::Duration;
 use reeve_domain::Command;
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
 use reeve_domain::machine::operation::{self, plan_queue};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(250);
@@ -18,14 +19,10 @@ const EVERY: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut led = LeaderTenure::default();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&node, &mut led).await,
-        }
+    while rounds.next_as_leader().await {
+        round(&node, &mut led).await;
     }
 }
 
@@ -48,9 +45,6 @@ impl LeaderTenure {
 }
 
 async fn round(node: &NodeContext, led: &mut LeaderTenure) {
-    if !node.consensus.is_leader() {
-        return;
-    }
     let published = node.consensus.published();
     let state = &published.state;
     let (liveness, now) = (node.liveness.own(), controllers::now(state));

@@ -12,10 +12,11 @@ use reeve_domain::group::replication::{
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -27,9 +28,8 @@ const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
 const TRANSITIONS_MAX: usize = 8;
 
 pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+    let mut rounds = Rounds::every(EVERY, &context, &stop);
+    while rounds.next().await.is_some() {
         if context.replication.leading_term().is_none() {
             continue;
         }

@@ -7,10 +7,10 @@ use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::credential::Rotate;
 use reeve_domain::tenant::credential::rotation_schedule::{Schedule, due};
 use reeve_domain::{Command, OperationId, State, TenantId};
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
+use super::rounds::{NodeRole, Rounds};
 use crate::config::Rotation;
 use crate::{NodeContext, controllers, policy};
 use reeve_consensus::threads;
@@ -23,22 +23,18 @@ pub(super) async fn run(node: NodeContext, settings: Rotation, stop: Cancellatio
     if settings.every_ms == 0 {
         return;
     }
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut census = TenantCounts::default();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&node, settings, &mut census).await,
+    while let Some(role) = rounds.next().await {
+        match role {
+            NodeRole::Leader => round(&node, settings, &mut census).await,
+            NodeRole::Follower => census = TenantCounts::default(),
         }
     }
 }
 
 async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts) {
     let mut counted = std::mem::take(census);
-    if !node.consensus.is_leader() {
-        return;
-    }
     let published = node.consensus.published();
     let state = &published.state;
     let schedule = Schedule { every_ms: settings.every_ms, at_once_max: settings.at_once };

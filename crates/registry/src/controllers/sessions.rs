@@ -13,6 +13,7 @@ use reeve_domain::{Command, State};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::rounds::Rounds;
 use crate::sign_in::Error;
 use crate::sign_in::account::Account;
 use crate::sign_in::provider::Provider;
@@ -29,18 +30,16 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     if !sso.is_enabled() || sso.recheck_ms == 0 {
         return;
     }
-    let rounds = async {
+    let mut rounds = Rounds::after_pause(ROUND, &node, &stop);
+    let work = async {
         let mut tried = HashMap::new();
-        loop {
-            tokio::time::sleep(ROUND).await;
-            if node.consensus.is_leader()
-                && let Err(error) = round(&node, &mut tried).await
-            {
+        while rounds.next_as_leader().await {
+            if let Err(error) = round(&node, &mut tried).await {
                 warn!(%error, "a session was not checked with the identity provider, and stays open");
             }
         }
     };
-    stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(work).await;
 }
 
 async fn round(node: &NodeContext, tried: &mut HashMap<SessionId, Instant>) -> Result<()> {

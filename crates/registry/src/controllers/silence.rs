@@ -8,19 +8,17 @@ use reeve_domain::group::silence::{Detector, ROUND_MS, Report};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::rounds::Rounds;
 use crate::{NodeContext, policy};
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let (mut term, mut detector) = (0, Detector::default());
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(Duration::from_millis(ROUND_MS)) => {}
-        }
+    let mut rounds = Rounds::after_pause(Duration::from_millis(ROUND_MS), &node, &stop);
+    while rounds.next_as_leader().await {
         let published = node.consensus.published();
-        if !node.consensus.is_leader() || published.state.cluster.version < version::RELEASE_0_3 {
+        if published.state.cluster.version < version::RELEASE_0_3 {
             continue;
         }
         if term != node.consensus.term() {

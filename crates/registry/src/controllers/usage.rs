@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::history_cache::HistoryCache;
+use super::rounds::{NodeRole, Rounds};
 use super::{Shared, wall};
 use crate::{NodeContext, policy};
 
@@ -88,13 +89,10 @@ impl UsageTracker {
 }
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
-        }
+    let mut rounds = Rounds::after_pause(EVERY, &node, &stop);
+    while let Some(role) = rounds.next().await {
         node.usage.history.expire(tokio::time::Instant::now());
-        if !node.consensus.is_leader() {
+        if role == NodeRole::Follower {
             continue;
         }
         let changes = node

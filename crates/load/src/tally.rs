@@ -15,8 +15,9 @@ pub struct Tally {
     /// `None` until the first successful call.
     latencies: Option<Histogram<u64>>,
     errors: BTreeMap<String, u64>,
-    /// The start of the measured period. The next field is the end of the last call.
+    /// The start of the measured period.
     from: Duration,
+    /// The end of the last call.
     until: Duration,
 }
 

@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_counted_under_its_reason_or_its_code() {
-        let known = error::status(v1::ErrorReason::NoLeader, "nobody leads", &[]);
+        let known = error::status(v1::ErrorReason::NoLeader, "no leader", &[]);
         assert_eq!(reason_of(&known), "NO_LEADER");
         assert_eq!(reason_of(&Status::unavailable("connection refused")), "Unavailable");
     }

@@ -87,7 +87,7 @@ pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
 
 /// Checks that the node exits with a fatal error, and that its log gives the reason.
 pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
-    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
+    until("the node to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     let code = node.exit_code();
     ensure!(code == Some(FATAL), "node {} ended with {code:?}", node.id());
     let log = std::fs::read_to_string(node.log())?;

@@ -152,7 +152,7 @@ impl TestFleet {
         self.fleet.api().groups().fence_group(patiently(fence)).await?;
         let shut = format!("ALTER ROLE {}_a NOLOGIN", self.id("da-nang")?);
         self.fleet.postgres("vn-1")?.ask("postgres", &shut).await?;
-        until("the shut door to be noticed", TIMEOUT, async || {
+        until("the failing login to be reported", TIMEOUT, async || {
             let cause = self.tenant("da-nang").await?.not_ready.map(|not_ready| not_ready.cause());
             Ok((cause == Some(not_ready::Cause::TurnedAway)).then_some(()))
         })

@@ -99,7 +99,7 @@ mod tests {
     #[tokio::test]
     async fn output_is_collected_and_the_program_exits_when_its_input_ends() {
         let mut program = shell(r#"echo '{"event":"here"}'; cat; echo '{"event":"left"}'"#);
-        let count = program.until("a word", |output| Some(output.len()).filter(|count| *count > 0));
+        let count = program.until("a line", |output| Some(output.len()).filter(|count| *count > 0));
         assert_eq!(count.await.unwrap(), 1);
         let output = program.leave().await.unwrap();
         assert_eq!(output, [json!({"event": "here"}), json!({"event": "left"})]);

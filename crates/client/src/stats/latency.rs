@@ -25,7 +25,10 @@ impl Default for LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    #[cfg_attr(not(feature = "metrics"), expect(unused_variables, reason = "nobody reads it"))]
+    #[cfg_attr(
+        not(feature = "metrics"),
+        expect(unused_variables, reason = "only the feature `metrics` reads it")
+    )]
     pub(crate) fn took(&self, duration: Duration) {
         #[cfg(feature = "metrics")]
         self.shown.observe(duration.as_secs_f64());

@@ -47,7 +47,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             *state = State::Suspended;
         }
     }),
-    ("one node knows something else", |seen| seen.nodes[1].state_hash.push('0')),
+    ("one node has a different state hash", |seen| seen.nodes[1].state_hash.push('0')),
 ];
 
 /// Reads everything from every node with linearizable reads.

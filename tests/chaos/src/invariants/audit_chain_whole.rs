@@ -48,7 +48,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             records.pop();
         }
     }),
-    ("a record stands twice", |seen| {
+    ("a record is duplicated", |seen| {
         if let Some(records) = longest(seen) {
             let copy = records[0].clone();
             records.insert(0, copy);
@@ -57,7 +57,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
     ("a node lost a whole shard", |seen| {
         seen.nodes[1].pop_first();
     }),
-    ("nobody wrote anything down", |seen| {
+    ("there are no audit records", |seen| {
         seen.heads.clear();
         seen.nodes.iter_mut().for_each(BTreeMap::clear);
     }),

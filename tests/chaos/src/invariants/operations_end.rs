@@ -32,14 +32,14 @@ pub struct OperationStatus {
 
 pub const MUTANTS: &[Mutant<Observation>] = &[
     ("an operation still runs", |seen| set_last(seen, State::Running)),
-    ("an operation is stuck and says nothing", |seen| set_last(seen, State::Stuck)),
+    ("an operation is stuck without a reason", |seen| set_last(seen, State::Stuck)),
     ("a database or role was left behind", |seen| {
         seen.things.insert("t_ffffffffffff".to_owned());
     }),
-    ("a tenant on the roll has no database", |seen| {
+    ("a tenant in the registry has no database", |seen| {
         seen.things.pop_first();
     }),
-    ("an acknowledged operation was never heard of again", |seen| seen.operations.clear()),
+    ("an acknowledged operation is missing", |seen| seen.operations.clear()),
 ];
 
 fn set_last(seen: &mut Observation, state: State) {

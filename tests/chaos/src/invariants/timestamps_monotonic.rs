@@ -15,7 +15,7 @@ pub fn verify(seen: &Observation) -> Result<u64> {
                 let shown = verifier.check(record)?;
                 ensure!(
                     shown.stamp.0 >= last,
-                    "record {} of {name} was written {} ms before the one in front of it",
+                    "record {} of {name} was written {} ms before its predecessor",
                     shown.sequence,
                     last - shown.stamp.0
                 );

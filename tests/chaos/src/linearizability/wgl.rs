@@ -203,7 +203,7 @@ impl<'a, M: Model> Search<'a, M> {
                 Completion::Known { said: response, at_ns } => {
                     format!("{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}", ms(*at_ns))
                 }
-                _ => format!("{started:9.3} ms on  client {client}: {op:?} → never heard of"),
+                _ => format!("{started:9.3} ms on  client {client}: {op:?} → unknown outcome"),
             }
         };
         let is_placed = |op: &usize| longest.contains(op);

@@ -17,7 +17,7 @@ async fn without(odd: u64) -> Result<Fleet> {
     let fleet = registry().node_env_of(odd, "REEVE_MUTANT", "stray_state").start().await?;
     let strayed = fleet.node(odd)?;
     let mut written = 0;
-    until("the end of the node that strayed", TIMEOUT, async || {
+    until("the diverged node to exit", TIMEOUT, async || {
         written += 1;
         fleet.token(Role::Service, &format!("w-{written}"), "", &[]).await?;
         Ok((!strayed.is_running()).then_some(()))
@@ -29,7 +29,7 @@ async fn without(odd: u64) -> Result<Fleet> {
 
 /// Waits until one of the remaining nodes reports the divergence.
 async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
-    until("the metric of it", TIMEOUT, async || {
+    until("the metric to report it", TIMEOUT, async || {
         for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
             if number(node, "reeve_state_differed_last_timestamp_seconds").await? > 0 {
                 return Ok(Some(()));
@@ -49,7 +49,7 @@ async fn diverged_node_is_stopped_and_refuses_to_restart() -> Result<()> {
     let fleet = without(3).await?;
     let strayed = fleet.node(3)?;
     strayed.start()?;
-    until("its second end", TIMEOUT, async || Ok((!strayed.is_running()).then_some(()))).await?;
+    until("the node to exit again", TIMEOUT, async || Ok((!strayed.is_running()).then_some(()))).await?;
     let log = std::fs::read_to_string(strayed.log())?;
     ensure!(
         log.contains("diverged.json prevents this node from starting"),
@@ -59,7 +59,7 @@ async fn diverged_node_is_stopped_and_refuses_to_restart() -> Result<()> {
     ensure!(others.into_iter().all(|node| node.is_running()), "a healthy node exited");
     fleet.token(Role::Service, "without-it", "", &[]).await?;
     is_reported(&fleet, 3).await?;
-    until("the leader to miss its voter", TIMEOUT, async || {
+    until("the leader to report the missing voter", TIMEOUT, async || {
         let leader = fleet.leader().await?;
         let silent = number(leader, "reeve_raft_peer_silent_seconds{peer=\"3\"}").await?;
         let failed = number(leader, "reeve_raft_peer_send_failures_total{peer=\"3\"}").await?;

@@ -61,7 +61,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
         while written < WRITES || flood.counts.refused.load(Relaxed) < REFUSED_MIN {
             // Retry, because during a flood an admin may also be asked to back off.
             let name = format!("w-{written}");
-            until("a change beside the flood", TIMEOUT, async || {
+            until("a write during the flood", TIMEOUT, async || {
                 fleet.token(Role::Service, &name, "", &[]).await.map(Some)
             })
             .await?;

@@ -186,7 +186,7 @@ async fn paused_leader_that_resumes_its_upload_overwrites_no_backup() -> Result<
     // The new leader stores the backup for the same period, and then the old one resumes its upload.
     ground.one_more(&ground.named(".kept")?).await?;
     old.resume();
-    until("an old leader that knows it was too late", TIMEOUT, async || {
+    until("the old leader to find the backup stored", TIMEOUT, async || {
         let log = std::fs::read_to_string(old.log())?;
         Ok(log.contains("another node has already stored this backup").then_some(()))
     })
@@ -206,9 +206,10 @@ async fn wrong_key_is_reported_by_every_node_and_fixed_without_a_restart() -> Re
     ground.one_more(&BTreeSet::new()).await?;
     std::fs::write(ground.server.secret_key_file(), WRONG)?;
     for node in ground.fleet.nodes() {
-        let trouble =
-            until("a node that says why", TIMEOUT, async || Ok(node_stats(node).await?.backup_trouble))
-                .await?;
+        let trouble = until("the node to report the failure", TIMEOUT, async || {
+            Ok(node_stats(node).await?.backup_trouble)
+        })
+        .await?;
         ensure!(trouble.reason == "wrong_key", "{trouble:?}");
         ensure!(trouble.fix.contains("secret_key_file"), "{trouble:?}");
         let row = "reeve_registry_backup_failing{reason=\"wrong_key\"}";

@@ -17,7 +17,7 @@ pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<(
         let found = outcome.iter().flat_map(|outcome| verify(case, outcome));
         wrong.extend(found.map(|why| format!("{}: {why}", case.name)));
     }
-    ensure!(wrong.is_empty(), "{language} is told otherwise:\n{}", wrong.join("\n"));
+    ensure!(wrong.is_empty(), "{language} got different results:\n{}", wrong.join("\n"));
     Ok(())
 }
 

@@ -128,14 +128,14 @@ fn the_shipped_config_retries_only_idempotent_calls() {
         ["Resolve", "BatchResolve", "GetCredential", "AcknowledgeCredential"]
     );
     for (from, to, why) in [
-        ("\"BatchResolve\"", "\"Watch\"", "is repeated"),
+        ("\"BatchResolve\"", "\"Watch\"", "is retried"),
         ("\"UNAVAILABLE\"", "\"ABORTED\"", "after"),
         ("\"Resolve\"", "\"Solve\"", "there is no"),
-        ("\"serviceName\": \"reeve.v1.ResolverService\"", "\"serviceName\": \"x\"", "nobody serves"),
+        ("\"serviceName\": \"reeve.v1.ResolverService\"", "\"serviceName\": \"x\"", "unknown service"),
         (
             "{ \"service\": \"reeve.v1.ResolverService\", \"method\": \"Resolve\" }",
             "{ \"service\": \"reeve.v1.TenantService\", \"method\": \"UpdateTenant\" }",
-            "is repeated",
+            "is retried",
         ),
     ] {
         let message = check_edit(from, to).unwrap_err().to_string();

@@ -71,7 +71,7 @@ pub(super) async fn leaves_a_node_that_is_alone(
     others().for_each(|node| node.resume());
     left?;
     let change = world.change(TENANT, &format!("{language:?} is back")).await?;
-    service.until("the next change to be heard", |output| received_change(output, change)).await
+    service.until("the next change to be received", |output| received_change(output, change)).await
 }
 
 fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Program> {
@@ -101,7 +101,7 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
         })
         .await?;
     let last = changes.last().copied().unwrap_or_default();
-    service.until("the last change to be heard", |output| received_change(output, last)).await?;
+    service.until("the last change to be received", |output| received_change(output, last)).await?;
     answers_come_without(service, after, victim).await?;
     Ok((victim, changes))
 }

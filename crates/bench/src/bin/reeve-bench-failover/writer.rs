@@ -23,7 +23,7 @@ const ROWS_AROUND: usize = 100;
 struct Row {
     id: i64,
     member: usize,
-    /// When the row's session began, relative to the writer's start. The next field is when the row was acknowledged.
+    /// When the row's session began. Both times are relative to the writer's start.
     connected: Duration,
     acknowledged: Duration,
 }

@@ -28,10 +28,8 @@ pub async fn play() -> Result<()> {
             let id = world.id(who).await?;
             let node = world.fleet.node(id)?;
             let group = MemoryCgroup::around(node)?;
-            until("the end of a node without memory", TIMEOUT, async || {
-                Ok((!node.is_running()).then_some(()))
-            })
-            .await?;
+            until("the node to be OOM-killed", TIMEOUT, async || Ok((!node.is_running()).then_some(())))
+                .await?;
             ensure!(node.exit_code().is_none(), "it ended by itself: {:?}", node.exit_code());
             ensure!(group.ended()? > 0, "it was not killed by the OOM killer");
             drop(group);

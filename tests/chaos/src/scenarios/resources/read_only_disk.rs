@@ -23,36 +23,33 @@ pub async fn play() -> Result<()> {
     let mut world = ChaosFleet::start(registry(), 29).await?;
     let mut registers = registers(&world).await?;
     let mut disks = Vec::new();
-    let played =
-        play_while(&mut world, &mut registers, 29, async |world, _| {
-            let id = world.id(NodeRole::Leader).await?;
-            let node = world.fleet.node(id)?;
-            node.stop().await?;
-            disks.push(LoopDisk::below(node)?);
-            node.start()?;
-            world.fleet.wait_whole().await?;
-            lead(&world.fleet, id).await?;
+    let played = play_while(&mut world, &mut registers, 29, async |world, _| {
+        let id = world.id(NodeRole::Leader).await?;
+        let node = world.fleet.node(id)?;
+        node.stop().await?;
+        disks.push(LoopDisk::below(node)?);
+        node.start()?;
+        world.fleet.wait_whole().await?;
+        lead(&world.fleet, id).await?;
 
-            let before = std::fs::metadata(node.log())?.len() as usize;
-            disks[0].abort()?;
-            until("the end of a node that cannot write", TIMEOUT, async || {
-                Ok((!node.is_running()).then_some(()))
-            })
+        let before = std::fs::metadata(node.log())?.len() as usize;
+        disks[0].abort()?;
+        until("the node that cannot write to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(())))
             .await?;
-            ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
-            let output = std::fs::read_to_string(node.log())?.split_off(before);
-            // A flush in progress fails with an I/O error, and a later one because the file system is read-only.
-            let reasons = ["Read-only file system", "Input/output error"];
-            ensure!(
-                reasons.iter().any(|reason| output.contains(reason)),
-                "its log does not give the reason: {output}"
-            );
-            world.fleet.leader().await?;
-            disks[0].mend()?;
-            node.start()?;
-            world.fleet.wait_whole().await
-        })
-        .await?;
+        ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
+        let output = std::fs::read_to_string(node.log())?.split_off(before);
+        // A flush in progress fails with an I/O error, and a later one because the file system is read-only.
+        let reasons = ["Read-only file system", "Input/output error"];
+        ensure!(
+            reasons.iter().any(|reason| output.contains(reason)),
+            "its log does not give the reason: {output}"
+        );
+        world.fleet.leader().await?;
+        disks[0].mend()?;
+        node.start()?;
+        world.fleet.wait_whole().await
+    })
+    .await?;
     played.verify()?;
     for node in world.fleet.nodes() {
         node.stop().await?;

@@ -62,7 +62,7 @@ fn log(node: &Node) -> Result<String> {
 async fn refuses(node: &Node, expected: &[&str]) -> Result<()> {
     let before = log(node)?.len();
     node.start()?;
-    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
+    until("the node to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     let logged = log(node)?.split_off(before);
     for text in expected {
         ensure!(logged.contains(text), "{text:?} is missing in {logged}");
@@ -237,8 +237,10 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     })
     .await?;
     let since = "reeve_data_damage_last_timestamp_seconds{part=\"snapshots\"}";
-    until("the metric of it", TIMEOUT, async || Ok((metric(victim, since).await? != "0").then_some(())))
-        .await?;
+    until("the metric to report it", TIMEOUT, async || {
+        Ok((metric(victim, since).await? != "0").then_some(()))
+    })
+    .await?;
     let stats = cluster(victim).await?.vitals.context("no vitals")?;
     let parts: Vec<_> = stats.damages.iter().map(|damage| &damage.part).collect();
     ensure!(parts == ["snapshots"], "{parts:?}");

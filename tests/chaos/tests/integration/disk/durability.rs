@@ -98,7 +98,7 @@ async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
     }
     ended(victim).await?;
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(log.contains("flush") && log.contains("Input/output error"), "its log does not say why");
+    ensure!(log.contains("flush") && log.contains("Input/output error"), "its log does not give the reason");
     let calls = trace.end()?;
     let flushes: Vec<_> = calls.iter().filter(|call| call.path.ends_with(".wal")).collect();
     ensure!(flushes.len() == 1 && !flushes[0].is_ok, "it was tried again: {flushes:?}");
@@ -265,7 +265,7 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     make_region(up, "known-to-all").await?;
     nodes_agree::hold(&fleet).await?;
     let held = applied(victim).await?;
-    until("a note of how far the victim was", TIMEOUT, async || {
+    until("the third node to record the log position of the victim", TIMEOUT, async || {
         let note = std::fs::read(third.data_dir().join("others.json")).unwrap_or_default();
         let note: serde_json::Value = serde_json::from_slice(&note).unwrap_or_default();
         let upto = note["held"][victim.id().to_string()].as_u64();
@@ -284,7 +284,7 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     third.start()?;
     victim.start()?;
     let mut tries = 0;
-    until("an end, or a leader", TIMEOUT, async || {
+    until("the restored node to exit", TIMEOUT, async || {
         tries += 1;
         if make_region(third, &format!("probe-{tries}")).await.is_ok() {
             let there = regions(third).await?;
@@ -296,7 +296,7 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     .await?;
     ensure!(victim.exit_code() == Some(FATAL), "it ended with {:?}", victim.exit_code());
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(log.contains("was rolled back") && log.contains("rejoin"), "its log does not say why");
+    ensure!(log.contains("was rolled back") && log.contains("rejoin"), "its log does not give the reason");
     refuses(victim, "was rolled back").await?;
 
     up.start()?;
@@ -341,7 +341,7 @@ async fn refuses(node: &Node, why: &str) -> Result<()> {
 
 /// Waits until a node exits with a fatal error.
 async fn ended(node: &Node) -> Result<()> {
-    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
+    until("the node to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
     Ok(())
 }

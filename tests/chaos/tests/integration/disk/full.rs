@@ -97,7 +97,7 @@ async fn writes_are_refused_while_a_majority_of_disks_is_full_and_resume_afterwa
     write_until_another_leads(&fleet, first).await?;
     wait_for(first, "reeve_disk_full", "1").await?;
     write(&fleet, "with-one-full").await?;
-    until("a refusal to hand back", TIMEOUT, async || {
+    until("a transfer to the full node to be refused", TIMEOUT, async || {
         let rehearsal = v1::TransferLeaderRequest { to_node_id: first.id(), validate_only: true };
         let mut leader = fleet.leader().await?.api().cluster();
         let refused = leader.transfer_leader(rehearsal).await.err();

@@ -210,7 +210,7 @@ impl PausableFleet {
 
     /// Creates a tenant, retrying until the group has recovered from the last fault.
     pub async fn create(&self, slug: &str, channel: &str) -> Result<Operation> {
-        until("room for a tenant", TIMEOUT, async || {
+        until("the group to accept a tenant", TIMEOUT, async || {
             let order = tenants::order(slug, &format!("{slug}.example"), "vn", channel);
             match self.fleet.api().tenants().create_tenant(order).await {
                 Ok(answer) => Ok(Some(answer.into_inner().operation.context("no operation")?)),

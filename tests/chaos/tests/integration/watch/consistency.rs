@@ -139,7 +139,7 @@ async fn watchers_receive_every_change_once_and_in_order_under_faults() -> Resul
     let (streams, verdict) = play(&mut world, &FAULTS, SEED, is_enough).await?;
     let compacted = count(&streams, |received| matches!(received, StreamMessage::Compacted(_)));
     println!(
-        "{} streams, {} of them resumed; {} changes told, {} bookmarks, {compacted} compacted",
+        "{} streams, {} of them resumed; {} changes delivered, {} bookmarks, {compacted} compacted",
         streams.len(),
         resumed(&streams),
         deltas(&streams),

@@ -18,17 +18,17 @@ use crate::machine::state::{Change, State};
 use crate::tenant;
 use crate::values::Name;
 
-/// What an agent lists among its steps if it supports these logins.
+/// The capability that an agent reports if it supports these logins.
 pub const CAPABILITY: &str = "personal_logins";
 /// How long a person's login may last.
 pub const PERSON_MS_MAX: u64 = 24 * 3_600_000;
 /// How long a service's login may last.
 pub const SERVICE_MS_MAX: u64 = 30 * PERSON_MS_MAX;
-/// Open logins of one principal for one tenant.
+/// The most open logins that one principal may have for one tenant.
 pub const PER_TENANT_MAX: usize = 16;
-/// Open logins of one principal in one group. An agent gets its group's logins in one message.
+/// The most open logins that one principal may have in one group. An agent gets its group's logins in one message.
 pub const PER_GROUP_MAX: usize = 2_000;
-/// Sessions of one login, unless its tenant's limit is lower.
+/// The connection limit of one login. If its tenant's limit is lower, that applies instead.
 pub const CONNECTIONS_MAX: u32 = 5;
 
 /// One login.
@@ -41,11 +41,11 @@ pub struct Login {
     pub owner: String,
     /// The login ends if its owner gets another role.
     pub owner_role: Role,
-    /// The sign-in that asked for it, and with which it ends. `None` for an enrolled certificate or an API token.
+    /// The session that created the login. The login ends with it. `None` for an enrolled certificate or an API token.
     pub session: Option<SessionId>,
     pub access: Access,
     pub reason: String,
-    /// The SCRAM verifier of 256 random bits.
+    /// The SCRAM verifier of the password, which is 256 random bits.
     pub verifier: String,
     pub created: Stamp,
     pub expires: Stamp,
@@ -66,7 +66,7 @@ pub enum Access {
 pub enum Status {
     Pending,
     Ready,
-    /// Why PostgreSQL does not admit it for now.
+    /// PostgreSQL refuses the login for now, for this reason.
     Disabled(String),
     /// It is read-only, but may be able to write through the functions that the text names.
     ReadyWithWarning(String),
@@ -102,7 +102,7 @@ pub struct Create {
     pub reason: String,
     pub verifier: String,
     pub duration_ms: u64,
-    /// The actor's, if it has signed in.
+    /// The actor's session, if the actor has signed in.
     pub session: Option<SessionId>,
 }
 
@@ -114,7 +114,7 @@ impl Create {
 }
 
 impl Access {
-    /// As in the flags of `reeve psql`.
+    /// The name used in the flags of `reeve psql`.
     pub fn as_str(self) -> &'static str {
         match self {
             Access::ReadOnly => "read-only",
@@ -123,7 +123,7 @@ impl Access {
     }
 }
 
-/// The name of a login's PostgreSQL role. Every tenant of a server can list its roles, so this names no person.
+/// The name of a login's PostgreSQL role. Every tenant of a server can list roles, so the name identifies no person.
 pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
     let kind = match access {
         Access::ReadOnly => "ro",
@@ -132,7 +132,7 @@ pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
     format!("{tenant}_{kind}{}", id.digits())
 }
 
-/// A reason for disabling a login as it is stored. It may quote the name of a tenant's object.
+/// Cleans the reason for disabling a login before it is stored, since it may quote the name of a tenant's object.
 pub fn printable(why: &str) -> String {
     why.chars().filter(|c| !c.is_control()).take(400).collect()
 }
@@ -255,7 +255,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
              end some with `reeve db-login revoke`"
         )));
     }
-    // It does not outlast the credential that asked for it.
+    // The login expires no later than the credential that created it.
     let session = order.session.as_ref().and_then(|id| state.identities.sessions.get(id));
     let token = state.identities.tokens.get(actor);
     let limits = session.map(|session| session.expires).into_iter().chain(token.map(|token| token.expires));

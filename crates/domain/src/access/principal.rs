@@ -14,7 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, Node, State};
 use crate::values::Name;
 
-/// Somebody who may ask.
+/// An identity that may call the registry: a node, an agent, a service or a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Principal {
@@ -23,11 +23,11 @@ pub struct Principal {
     pub role: Role,
     pub scope: Scope,
     pub revoked: bool,
-    /// Its rights were taken away, and given anew then: no certificate from before counts.
+    /// When it enrolled again after being revoked. Certificates issued before then are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anew: Option<Stamp>,
     pub created: Stamp,
-    /// Grows with every change of its rights; commands carry it and are checked again at apply.
+    /// Increases with every change of its rights. Commands carry this number, and `apply` checks it again.
     pub rev: u64,
     pub modified: Revision,
 }
@@ -52,9 +52,9 @@ pub struct JoinToken {
     pub group: Option<Name>,
     pub tenants: BTreeSet<TenantId>,
     pub expires: Stamp,
-    /// The CSR it was spent on, and what it brought: the same CSR may ask again after a lost reply.
+    /// Set once the token is used. The same CSR may redeem it again, in case the reply was lost.
     pub spent: Option<TokenRedemption>,
-    /// As in the order that made it.
+    /// See [`MintToken::former`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
     /// It is for an agent of an external group.
@@ -62,7 +62,7 @@ pub struct JoinToken {
     pub external: bool,
 }
 
-/// What a token was spent on.
+/// The use of a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRedemption {
@@ -71,12 +71,12 @@ pub struct TokenRedemption {
     pub node: Option<NodeId>,
 }
 
-/// Most tokens that may be open at once.
+/// The most join tokens that may be open at once.
 pub const TOKENS_MAX: usize = 10_000;
 /// The longest a token may live.
 pub const TOKEN_TTL_MS_MAX: u64 = 24 * 3_600_000;
 
-/// An order to make a token.
+/// Creates a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MintToken {
@@ -88,7 +88,7 @@ pub struct MintToken {
     pub group: Option<Name>,
     pub tenants: BTreeSet<TenantId>,
     pub ttl_ms: u64,
-    /// The node that drew it for itself, to come back as a new one. It is good for as long as that one's word is.
+    /// The node that created the token in order to rejoin under a new id. The token is invalid once that node is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
     /// It is for an agent of an external group.
@@ -114,7 +114,7 @@ impl MintToken {
     }
 }
 
-/// Writes a token down; expired ones make room. Said twice it is one token: the order has no request id to know it by.
+/// Stores a join token and drops expired ones. The command has no request id, so a repeat is recognized by its secret.
 pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Refusal> {
     if order.ttl_ms == 0 || order.ttl_ms > TOKEN_TTL_MS_MAX {
         return Err(Refusal::field("ttl", "must be between 1 ms and 24 h"));
@@ -133,7 +133,7 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
-    // A node lays in no stock: its next token takes the place of the one that it has not spent.
+    // A node cannot stockpile tokens: its new token replaces its unused one.
     let is_replaced = |t: &JoinToken| {
         t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
     };
@@ -146,7 +146,7 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     let id = order.id.clone();
     let token = order.into_token(at);
     if let Some(known) = state.tokens.get(&id) {
-        // Its proposer did not hear the answer and asked once more: nobody else knows the secret.
+        // The same secret means that the proposer got no reply and retried.
         return if known.secret_hash == token.secret_hash {
             Ok(Change::none())
         } else {
@@ -162,14 +162,14 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     Ok(Change::of(subject))
 }
 
-/// An order to spend a token.
+/// Redeems a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RedeemToken {
     pub id: TokenId,
     pub secret_hash: Hash,
     pub csr_hash: Hash,
-    /// Nodes only.
+    /// Set only when a node joins.
     pub node: Option<NodeAddresses>,
     pub expect: JoinKind,
     /// The agent manages an external server.
@@ -177,7 +177,7 @@ pub struct RedeemToken {
     pub external: bool,
 }
 
-/// Which door the token was shown at.
+/// The endpoint at which the token was presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinKind {
     Node,
@@ -191,11 +191,11 @@ pub enum JoinKind {
 pub struct NodeAddresses {
     pub api: String,
     pub peer: String,
-    /// What its program knows.
+    /// The cluster versions that the node supports.
     pub known: Versions,
 }
 
-/// What a spent token brought.
+/// The identity that a redeemed token grants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RedeemedToken {
@@ -207,7 +207,7 @@ pub struct RedeemedToken {
     pub node: Option<NodeId>,
 }
 
-/// Spends a token on exactly one CSR and writes its principal down.
+/// Redeems a token for exactly one CSR, and stores its principal.
 pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Change, RedeemedToken), Refusal> {
     let Some(token) = state.tokens.get(&order.id).cloned() else {
         return Err(Refusal::TokenInvalid);
@@ -217,7 +217,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
         JoinKind::Agent => token.role == Role::Agent,
         JoinKind::ServiceOrPerson => !matches!(token.role, Role::Node | Role::Agent),
     };
-    // Not a comparison of secrets: both sides are SHA-256 of 256 random bits.
+    // This need not take constant time: both sides are SHA-256 hashes of 256 random bits.
     if token.secret_hash != order.secret_hash || !right_endpoint {
         return Err(Refusal::TokenInvalid);
     }
@@ -289,8 +289,8 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedT
     }
 }
 
-/// A node's word lets in one successor, and none once it has left the roll. That one's own word counts when the former
-/// id is gone: a stolen certificate begins no chain of nodes.
+/// Records a node's successor. A node may have only one, and only while it is a member. The successor cannot have one of
+/// its own until the former node is removed, so a stolen certificate cannot add a chain of nodes.
 fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
     let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
     let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;
@@ -320,7 +320,7 @@ pub(crate) fn agent_principal(state: &State, agent: &Name) -> String {
     format!("spiffe://{}/agent/{agent}", state.cluster.name)
 }
 
-/// Writes a principal down, or gives one that comes back its new rights.
+/// Stores a principal, or replaces the rights of one that enrolls again.
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);
     let rev = known.map_or(1, |p| p.rev + 1);
@@ -338,7 +338,7 @@ pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     state.principals.insert(id.to_owned(), principal);
 }
 
-/// Takes all rights away.
+/// Revokes a principal. Refuses to revoke the last enrolled admin.
 pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     let Some(mut principal) = state.principals.get(id).cloned() else {
         return Err(Refusal::PrincipalNotFound(id.to_owned()));
@@ -362,7 +362,7 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     Ok(Change::of(format!("principal/{id}")))
 }
 
-/// Takes a node off the roll; its id is never used again.
+/// Removes a node from the cluster. Its id is never used again.
 pub fn remove_node(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
     if !state.nodes.contains_key(&id) {
         return Err(Refusal::NodeNotFound(id.0));

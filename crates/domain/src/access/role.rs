@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TenantId;
 
-/// What a principal is.
+/// A principal's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     Node,
@@ -22,7 +22,7 @@ impl Role {
     pub const ALL: [Role; 6] =
         [Role::Node, Role::Agent, Role::Service, Role::Operator, Role::Auditor, Role::Admin];
 
-    /// The word operators read.
+    /// The role's name, as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Node => "node",
@@ -65,9 +65,9 @@ pub enum Action {
     CreateReadWriteLogin,
     /// Step orders, reports and heartbeats of an agent's own instance.
     ServeAsAgent,
-    /// Renewing one's own certificate, asking who one is.
+    /// Renewing one's own certificate, and reading one's own identity.
     KnowSelf,
-    /// Showing a join token; the only thing that needs no certificate.
+    /// Presenting a join token. This is the only action that needs no certificate.
     Join,
 }
 
@@ -101,7 +101,7 @@ impl Action {
         Action::Join,
     ];
 
-    /// The word in audit records: "tenant.create".
+    /// The action's name in audit records, such as "tenant.create".
     pub fn as_str(self) -> &'static str {
         match self {
             Action::ResolveTenant => "tenant.resolve",
@@ -132,7 +132,7 @@ impl Action {
         }
     }
 
-    /// Whether it is about one tenant, so that a caller's scope counts. A push is about all tenants of a channel.
+    /// Whether the action concerns one tenant, so that the caller's scope applies. A push concerns a whole channel.
     pub fn is_scoped(self) -> bool {
         matches!(
             self,
@@ -150,7 +150,7 @@ impl Action {
     }
 }
 
-/// The compiled table. A secret is read by services and agents alone: people get break-glass, not passwords.
+/// The built-in permission table. Only services and agents read passwords; people use break-glass access instead.
 pub fn allows(role: Role, action: Action) -> bool {
     use Action::*;
     match role {
@@ -206,7 +206,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Whether the tenant is inside.
+    /// Whether the scope includes the tenant.
     pub fn holds(&self, tenant: &TenantId) -> bool {
         match self {
             Scope::Fleet => true,
@@ -215,17 +215,17 @@ impl Scope {
     }
 }
 
-/// What policy said.
+/// The result of [`decide`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Permit,
     /// The role may not do this.
     WrongRole,
-    /// The tenant is outside the caller's scope; answered as if it did not exist.
+    /// The tenant is outside the caller's scope. The caller gets the same answer as for an unknown tenant.
     OutOfScope,
 }
 
-/// Decides: the role's table first, then the scope. A scoped caller without a tenant named may do nothing scoped.
+/// Checks the role, then the scope. A caller limited to some tenants must name one for any per-tenant action.
 pub fn decide(role: Role, scope: &Scope, action: Action, tenant: Option<&TenantId>) -> Decision {
     if !allows(role, action) {
         return Decision::WrongRole;
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_this_one() {
+    fn each_role_has_exactly_the_expected_permissions() {
         let mut table = String::new();
         for action in Action::ALL {
             let roles: Vec<_> =

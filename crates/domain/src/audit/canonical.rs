@@ -3,13 +3,13 @@
 use crate::audit::record::{RecordFields, VERSION};
 use crate::ids::{Revision, Stamp};
 
-/// Why bytes are not a record.
+/// Why bytes cannot be decoded as a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A layout that this program does not know.
     #[error("record of version {0}; this program reads version {VERSION}")]
     Version(u16),
-    /// Too short, too long, or not text where text belongs.
+    /// The input is too short or too long, or a text field is invalid.
     #[error("record is malformed at byte {0}")]
     Malformed(usize),
 }
@@ -38,7 +38,7 @@ pub(super) fn encode(shown: &RecordFields) -> Vec<u8> {
     with_lengths(&shown.version.to_be_bytes(), &fields)
 }
 
-/// A beginning, and then each field behind its length.
+/// Encodes `beginning`, followed by each field with a length prefix.
 pub(crate) fn with_lengths(beginning: &[u8], fields: &[&[u8]]) -> Vec<u8> {
     let bytes: usize = fields.iter().map(|field| size_of::<u32>() + field.len()).sum();
     let mut out = Vec::with_capacity(beginning.len() + bytes);
@@ -50,7 +50,7 @@ pub(crate) fn with_lengths(beginning: &[u8], fields: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Reads canonical bytes back; anything unknown or left over is an error.
+/// Decodes canonical bytes. An unknown version or trailing bytes are an error.
 pub fn decode(bytes: &[u8]) -> Result<RecordFields, DecodeError> {
     let mut reader = Reader { bytes, at: 0 };
     let version = u16::from_be_bytes(reader.exact()?);

@@ -7,40 +7,35 @@ use crate::ids::{Revision, Stamp};
 /// Where and how a chain is broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainBreak {
-    /// A record is missing, doubled or out of place.
+    /// A record is missing, duplicated or out of order.
     #[error("shard {shard}: found record {got} where {expected} was expected")]
     Gap {
-        /// Which shard.
         shard: String,
-        /// The sequence that belongs here.
+        /// The expected sequence number.
         expected: u64,
-        /// The one that stands here.
+        /// The sequence number that was found.
         got: u64,
     },
-    /// The bytes do not have the hash that is written beside them.
+    /// A record's bytes do not match its stored hash.
     #[error("shard {shard}: record {sequence} was changed (its {what} does not match)")]
     Changed {
-        /// Which shard.
         shard: String,
-        /// Which record.
+        /// The record's sequence number.
         sequence: u64,
-        /// What gave it away.
+        /// The check that failed.
         what: &'static str,
     },
-    /// The bytes are no record.
+    /// The bytes cannot be decoded as a record.
     #[error("shard {shard}: record {sequence}: {error}")]
     Unreadable {
-        /// Which shard.
         shard: String,
-        /// Which record.
+        /// The record's sequence number.
         sequence: u64,
-        /// What is wrong with it.
         error: DecodeError,
     },
-    /// The chain ends before, or differs from, the head it should have.
+    /// The chain does not end at the expected head.
     #[error("shard {shard}: ends at record {got}, but its head is at {expected}")]
     Tail {
-        /// Which shard.
         shard: String,
         /// The sequence of the head.
         expected: u64,
@@ -49,7 +44,7 @@ pub enum ChainBreak {
     },
 }
 
-/// Reads one shard's records in order and says where the chain breaks.
+/// Reads one shard's records in order and reports where the chain breaks.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     shard: String,
@@ -64,12 +59,12 @@ impl Verifier {
         Verifier { shard: shard.to_owned(), head: Head::default(), stamp: Stamp(0), revision: Revision(0) }
     }
 
-    /// Begins after a head, which is taken as it is.
+    /// Begins after `head`, which is trusted without a check.
     pub fn after(shard: &str, head: Head) -> Verifier {
         Verifier { head, ..Verifier::new(shard) }
     }
 
-    /// Checks the next record and gives back what it says.
+    /// Checks the next record and returns its fields.
     pub fn check(&mut self, record: &Record) -> Result<RecordFields, ChainBreak> {
         let shard = self.shard.clone();
         let expected = self.head.sequence.saturating_add(1);
@@ -104,12 +99,12 @@ impl Verifier {
         Ok(shown)
     }
 
-    /// The last record that was right.
+    /// The last record that passed verification.
     pub fn head(&self) -> Head {
         self.head
     }
 
-    /// Compares the end with a head that was learned elsewhere.
+    /// Compares the end of the chain with a head from another source.
     pub fn finish(self, head: &Head) -> Result<(), ChainBreak> {
         if self.head != *head {
             return Err(ChainBreak::Tail {

@@ -15,7 +15,7 @@ use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 use crate::values::Name;
 
-/// What audit records and alerts call them.
+/// The resource name of checkpoints in audit records and alerts.
 pub const RESOURCE: &str = "checkpoints";
 /// The action of the audit record that follows each checkpoint.
 pub const RECORD_ACTION: &str = "audit.checkpoint";
@@ -79,7 +79,7 @@ pub enum Lock {
     NotChecked,
 }
 
-/// The commands about checkpoints. Only the leader proposes the last three.
+/// The commands about checkpoints. The last three are proposed only by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
@@ -99,7 +99,7 @@ pub enum Order {
 }
 
 impl Checkpoints {
-    /// Whether it is left out of State.
+    /// Whether nothing is set, in which case State omits this field.
     pub fn is_empty(&self) -> bool {
         *self == Checkpoints::default()
     }
@@ -110,19 +110,19 @@ impl Checkpoints {
             .unwrap_or(Settings { retention_days: RETENTION_DAYS_DEFAULT, every_ms: EVERY_MS_DEFAULT })
     }
 
-    /// For how long the store keeps an audit record at least.
+    /// The minimum time for which the store keeps an audit record.
     pub fn retention_ms(&self) -> u64 {
         u64::from(self.settings().retention_days) * DAY_MS
     }
 
-    /// As the last checkpoint found it.
+    /// The Object Lock status at the last checkpoint.
     pub fn lock(&self) -> Lock {
         self.last.as_ref().map_or(Lock::NotChecked, |last| last.lock)
     }
 }
 
 impl Lock {
-    /// The words that operators read.
+    /// The status as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Lock::Locked => "locked",
@@ -133,7 +133,7 @@ impl Lock {
 }
 
 impl Order {
-    /// The field that is wrong, and why.
+    /// Checks the settings. An error names the invalid field and the reason.
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         match self {
             Order::Configure { retention_days: Some(days), .. }
@@ -238,8 +238,8 @@ pub fn overdue(state: &State, now: Stamp) -> Option<String> {
     })
 }
 
-/// The time since the last checkpoint, or else since the first store was added. `None` if there is nothing to sign but
-/// the record of the last checkpoint, so that an idle fleet stays idle.
+/// The time since the last checkpoint, or else since the first store was added. `None` if the only unsigned record is
+/// that of the last checkpoint, so that an idle fleet writes no checkpoints.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     let known = &state.checkpoints;
     let since = match &known.last {
@@ -250,8 +250,8 @@ fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     Some(now.millis_since(since))
 }
 
-/// The tenants whose audit records must not expire: those under a legal hold, also by the ids that they had before they
-/// were deleted and brought back.
+/// The tenants under a legal hold, whose audit records must not expire. For an undeleted tenant this includes its
+/// former ids.
 pub fn held(state: &State) -> BTreeSet<TenantId> {
     let mut held = BTreeSet::new();
     let known = state.tenants.keys().chain(state.backups.keys());

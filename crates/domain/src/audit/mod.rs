@@ -1,10 +1,10 @@
-//! The audit log: one record per change, made in the same command, chained by hash.
+//! The audit log: one record per change, written by the same command and chained by hash.
 //!
 //! ```text
 //! leaf  = SHA-256(0x00 | canonical bytes)
-//! chain = SHA-256(0x02 | previous chain | leaf)          one chain per shard: "fleet", and one a tenant
+//! chain = SHA-256(0x02 | previous chain | leaf)          one chain per shard: "fleet", and each tenant
 //! ```
-//! Deliberately absent: any way to change or remove a record.
+//! There is deliberately no way to change or remove a record.
 
 mod canonical;
 mod chain;

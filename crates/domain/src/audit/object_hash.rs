@@ -12,7 +12,7 @@ use crate::schema::migration::rollout::{self, Rollout};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Of all that a change names, as this State has it.
+/// Hashes the current state of every object that a change names.
 pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if change.resource == crate::cluster::keys::RESOURCE {
         return digest::of(&(&change.resource, &state.keys));
@@ -90,7 +90,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
-        // It has the hashes of the agents' CAs.
+        // `external` still contains the hashes of the agents' CAs.
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
         None => hash,
     };
@@ -101,7 +101,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     }
 }
 
-/// Of the tenant, the operation and the group that a change names.
+/// Hashes the tenant, the operation and the group that a change names.
 fn of_rows(state: &State, change: &Change) -> Hash {
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
@@ -118,7 +118,7 @@ fn of_rows(state: &State, change: &Change) -> Hash {
     digest::of(&(&change.resource, tenant, operation, group))
 }
 
-/// Reckoned once for each edit: what one change leaves is what the next one finds, and most steps leave it alone.
+/// Hashes a tenant's row. The hash is cached until the next edit, since most changes leave the row as it is.
 fn of_row(tenant: &Tenant) -> Hash {
     let reckon = || digest::of(&TenantRow::of(tenant));
     let hash = tenant.digest.get_or_reckon(reckon);

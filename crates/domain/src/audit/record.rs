@@ -7,19 +7,19 @@ use crate::digest::{self, Hash};
 use crate::ids::{ApprovalId, Revision, Stamp};
 use crate::secret::Sealed;
 
-/// What a proposer adds so that a record can be made: chance, and personal fields already encrypted.
+/// The inputs that the proposer supplies for an audit record, such as its salt and the encrypted personal fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seed {
     #[serde(deserialize_with = "serde_bytes::deserialize")]
     pub salt: [u8; 16],
-    /// Source address and human name, sealed under the shard's audit key; destroying the key erases them.
+    /// The source address and the person's name, encrypted with the shard's audit key. Destroying the key erases them.
     pub personal: Option<Sealed>,
-    /// Why, in the caller's words.
+    /// The reason that the caller gave.
     pub reason: String,
     /// Ties the record to a trace.
     pub trace_id: String,
-    /// SHA-256 of the certificate that the caller showed.
+    /// SHA-256 of the certificate that the caller presented.
     #[serde(default, deserialize_with = "serde_bytes::deserialize")]
     pub certificate: Option<Hash>,
     /// The approval that the command uses up.
@@ -76,10 +76,10 @@ pub struct RecordFields {
     pub previous: Hash,
 }
 
-/// The layout that is written today.
+/// The current version of the record format.
 pub const VERSION: u16 = 1;
 
-/// Appends to a shard: the record's place and hashes follow from its head.
+/// Appends a record to a shard. Its sequence number and chain hash are computed from `head`, which then advances.
 pub fn append(head: &mut Head, mut shown: RecordFields) -> Record {
     shown.version = VERSION;
     shown.sequence = head.sequence + 1;

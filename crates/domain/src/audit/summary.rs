@@ -1,9 +1,9 @@
 //! Joins many items into one line of bounded length for an audit record.
 
-/// The longest line of it.
+/// The most bytes of items and separators in one line.
 const BYTES_MAX: usize = 4_000;
 
-/// As many of these words as fit into one line, and how many more there are.
+/// Joins as many items as fit, and appends the number of those left out.
 pub(crate) fn summarize(parts: impl ExactSizeIterator<Item = String>) -> String {
     let all = parts.len();
     let mut summary = String::new();
@@ -28,13 +28,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_counted() {
+    fn items_that_do_not_fit_are_counted() {
         assert_eq!(summary_of(0, 5), "");
         assert_eq!(summary_of(3, 1), "x; x; x");
         assert_eq!(summary_of(1, BYTES_MAX).len(), BYTES_MAX);
         assert_eq!(summary_of(2, BYTES_MAX), format!("{}; 1 more", "x".repeat(BYTES_MAX)));
         assert_eq!(summary_of(3, BYTES_MAX + 1), "3 more");
-        // 800 words of 3 bytes, each but the first behind 2 more.
+        // 800 items fit: each takes 3 bytes, plus 2 for a separator.
         let summary = summary_of(900, 3);
         assert!(summary.ends_with("xxx; 100 more"), "{}", &summary[summary.len() - 20..]);
         assert_eq!(summary.matches("xxx").count(), 800);

@@ -1,4 +1,4 @@
-//! Who was given a tenant's data or a way to it, by the audit log, and who may be now.
+//! Lists who got a tenant's data or credentials according to the audit log, and who is authorized to get them now.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub struct AccessLog {
     pub incomplete: Option<String>,
 }
 
-/// All that one principal did of one action.
+/// One principal's uses of one action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     pub actor: String,
@@ -61,7 +61,7 @@ impl AccessLog {
         access.last = access.last.max(record.stamp);
     }
 
-    /// The latest first.
+    /// The accesses, latest first.
     pub fn accesses(&self) -> Vec<Access> {
         let mut all: Vec<_> = self.by_actor.values().cloned().collect();
         all.sort_by_key(|access| std::cmp::Reverse(access.last));
@@ -69,7 +69,7 @@ impl AccessLog {
     }
 }
 
-/// Why a tenant's chain cannot hold all access since a time, if it cannot.
+/// Why the tenant's audit chain may lack accesses made after `since`. `None` if it is complete.
 pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option<String> {
     if let Some(restored) = state.cluster.holders_since.filter(|restored| *restored >= since) {
         let time = restored.rfc3339();

@@ -44,7 +44,7 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
             false => format!("of copy {}", one.name),
         };
         for mut place in besides_database(state, &one.id) {
-            // An archive holds a whole group, and is listed once.
+            // An archive covers a whole group, so it is listed only once.
             if place.kind != ARCHIVE {
                 place.detail = format!("{owner}: {}", place.detail);
             }
@@ -152,7 +152,7 @@ pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<
         .flatten()
 }
 
-/// One location for each member. Without a `kind`, it is the member's role.
+/// One location for each member of a group. If `kind` is `None`, the member's role is used as the kind.
 fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str) -> Vec<Location> {
     let Some(group) = state.groups.get(name) else {
         return vec![Location {
@@ -180,7 +180,7 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
     group.members.iter().map(one).collect()
 }
 
-/// What stores hold of it: the kind, the store, and a description.
+/// The tenant's data in backup stores, as (kind, store, description).
 fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Name, String)> {
     let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
     if let Some(catalog) = state.backups.get(tenant) {
@@ -192,7 +192,7 @@ fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Nam
         let plural = if count == 1 { "" } else { "s" };
         ("backups", store, format!("{count} backup{plural}"))
     });
-    // An archive holds a whole server, so it counts although it may have nothing left that restores this tenant.
+    // An archive holds the whole server's data, so it is listed even if it can no longer restore this tenant.
     let archives: BTreeSet<(&Name, &Name)> = groups(state, tenant)
         .flat_map(|group| wal_archive::of(state, group))
         .map(|archive| (&archive.at.store, &archive.at.group))

@@ -25,7 +25,7 @@ pub struct Check {
     pub evidence: String,
 }
 
-/// What came of a check. The worst is last.
+/// The result of a check, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Passed,
@@ -37,7 +37,7 @@ pub enum Outcome {
 type Observation = (Outcome, String);
 
 impl Check {
-    /// It is as bad as its worst observation, which its evidence names first. Without any, it is not checked.
+    /// Builds a check whose outcome is that of its worst observation, listed first. With none, it is "not checked".
     fn of(name: &'static str, observations: impl IntoIterator<Item = Observation>) -> Check {
         let mut observations: Vec<_> = observations.into_iter().collect();
         observations.sort_by_key(|(outcome, _)| std::cmp::Reverse(*outcome));
@@ -51,14 +51,14 @@ fn passed_if(holds: bool, evidence: String) -> Observation {
     (if holds { Outcome::Passed } else { Outcome::Failed }, evidence)
 }
 
-/// Whether something from `since` is younger than a limit.
+/// Checks that the time since `since` is within the limit.
 fn age(what: &str, since: Stamp, limit_ms: u64, now: Stamp) -> Observation {
     let age_ms = now.millis_since(since);
     let evidence = format!("{what} is {} old, and the limit is {}", span(age_ms), span(limit_ms));
     passed_if(age_ms <= limit_ms, evidence)
 }
 
-/// The age that something may reach if it is renewed every `every_ms`. A day is allowed for the renewal.
+/// The maximum age of something that is renewed every `every_ms`. A day is allowed for the renewal.
 fn limit_of(every_ms: u64) -> u64 {
     match every_ms {
         0 => AGE_MAX_MS,

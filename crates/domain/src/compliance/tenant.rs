@@ -21,7 +21,7 @@ use crate::tenant::Tenant;
 use crate::tenant::isolation::{Finding, Rule, not_checked};
 use crate::tenant::lineage::Family;
 
-/// What is known of a tenant besides State.
+/// Facts about a tenant that do not come from State.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
     pub liveness: &'a AgentLiveness,
@@ -65,7 +65,7 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
     TenantReport { checks, locations, accesses, authorized: data_access::authorized(state, &tenant.id, now) }
 }
 
-/// What a condition of the tenant's health says, if it is good. `otherwise` is the outcome of a bad one.
+/// Turns a health condition into an observation. `otherwise` is the outcome if the condition is a warning or bad.
 fn from_health(conditions: &[Condition], name: &str, otherwise: Outcome) -> Option<Observation> {
     let condition = conditions.iter().find(|condition| condition.name == name)?;
     let outcome = match condition.grade {
@@ -283,7 +283,7 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
     all
 }
 
-/// Reeve can say who had access. Whether they should have is for the auditor to judge.
+/// Reeve reports who had access. The auditor judges whether that access was justified.
 fn access_record(log: &AccessLog, accesses: &[Access]) -> Observation {
     if let Some(why) = &log.incomplete {
         return (Outcome::NotChecked, why.clone());

@@ -26,7 +26,7 @@ pub struct EnrollmentToken {
     pub principal: String,
     pub secret_hash: Hash,
     pub oidc: Option<OidcRule>,
-    /// The root certificates that its text pins, as [`root_hash`] returns them.
+    /// The root certificates that the token pins, as [`root_hash`] returns them.
     pub roots: BTreeSet<Hash>,
     pub creator: String,
     pub created: Stamp,
@@ -54,7 +54,7 @@ pub struct Create {
     pub secret_hash: Hash,
     pub role: Role,
     pub name: Name,
-    /// Empty means all.
+    /// The tenants that the principal may access. Empty means all.
     pub tenants: BTreeSet<TenantId>,
     pub oidc: Option<OidcRule>,
     pub roots: BTreeSet<Hash>,
@@ -101,7 +101,7 @@ pub fn root_hash(root_pem: &str) -> Hash {
     digest::of_bytes(&[root_pem.trim().as_bytes()])
 }
 
-/// The tokens that would stop working if the other root of a rotation began to issue.
+/// The tokens that would stop working if a CA rotation switched to its other root.
 pub(crate) fn without_other_root(state: &State, rotation: &ca::Rotation) -> Vec<ca::Behind> {
     let tokens = state.identities.enrollment_tokens.iter();
     let outdated = tokens.filter(|(_, token)| !token.pins(&rotation.other.root_pem));
@@ -117,7 +117,7 @@ pub(crate) fn has_token(state: &State, principal: &str) -> bool {
     state.identities.enrollment_tokens.values().any(|token| token.principal == principal)
 }
 
-/// Refuses other tenants for a principal that is in use, since its tokens and certificates would get them too.
+/// Refuses to change the tenants of a principal that is in use: its existing tokens and certificates would gain them.
 pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) -> Result<(), Refusal> {
     let is_same = match (state.principals.get(principal).map(|known| &known.scope), scope) {
         (Some(Scope::Tenants(old)), Scope::Tenants(new)) => {
@@ -197,7 +197,7 @@ pub(super) fn revoke(state: &mut State, id: &TokenId) -> Result<Change, Refusal>
     token.map(|_| Change::of(format!("token/{id}"))).ok_or_else(unknown)
 }
 
-/// For a principal that is being revoked, which must not be able to enroll again.
+/// Revokes all enrollment tokens of a principal that is being revoked, so that it cannot enroll again.
 pub(crate) fn revoke_all(state: &mut State, principal: &str) {
     let tokens = std::mem::take(&mut state.identities.enrollment_tokens).into_iter();
     state.identities.enrollment_tokens = tokens.filter(|(_, token)| token.principal != principal).collect();

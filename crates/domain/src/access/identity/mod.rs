@@ -28,11 +28,11 @@ use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// All that this module adds to State.
+/// The tokens, sessions and profiles in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identities {
-    /// By principal, which holds the role and the tenants.
+    /// API tokens by principal. The principal holds the role and the tenants.
     pub tokens: OrdMap<String, token::ApiToken>,
     pub sessions: OrdMap<SessionId, session::Session>,
     /// The people who have used single sign-on, by principal.
@@ -41,22 +41,22 @@ pub struct Identities {
     pub invitations: OrdMap<TokenId, String>,
     /// For each enrolled person and service, the creators of the join tokens that it enrolled with.
     pub inviters: OrdMap<String, BTreeSet<String>>,
-    /// Left out while empty.
+    /// Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub enrollment_tokens: OrdMap<TokenId, enrollment::EnrollmentToken>,
-    /// People's names and addresses, by principal. Left out while empty.
+    /// People's names and e-mail addresses, by principal. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub profiles: OrdMap<String, profile::Profile>,
-    /// The addresses that each principal had before. Left out while empty.
+    /// The e-mail addresses that each principal had before. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_emails: OrdMap<String, BTreeSet<String>>,
-    /// For the sessions that single sign-on started. Left out while empty.
+    /// The provider's side of each session that single sign-on started. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
-    /// Who entered each principal's present address, unless the provider sent it. Left out while empty.
+    /// Who entered each principal's present address, unless the provider sent it. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub email_setters: OrdMap<String, BTreeSet<String>>,
-    /// When each person was refused, until they sign in again. Left out while empty.
+    /// When each person was refused. The entry is removed at their next sign-in. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub refused: OrdMap<String, Stamp>,
 }
@@ -75,7 +75,7 @@ pub enum Command {
     CreateLink(session::CreateLink),
     RedeemLink(session::RedeemLink),
     SignIn(sso::SignIn),
-    /// Postpones the idle limit of one of the actor's sessions.
+    /// Resets the idle timeout of one of the actor's sessions.
     Touch(SessionId),
     /// Ends one of the actor's sessions, or all of them.
     SignOut(Option<SessionId>),
@@ -175,8 +175,8 @@ pub fn is_enrolled(state: &State, principal: &str) -> bool {
     !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
 }
 
-/// The principals that may hold this one's credential because they created it: an API token's creator, the creators of
-/// the join tokens that it enrolled with, and theirs in turn. Join tokens from before cluster version 10 have none.
+/// The principals that may hold this one's credential because they created it: the creator of its API token or of its
+/// join tokens, and their creators in turn. Join tokens from before cluster version 10 have no recorded creator.
 pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {
     let direct = |id: &str| -> Vec<&'a str> {
         let of_token = state.identities.tokens.get(id).map(|token| &token.creator);
@@ -206,8 +206,8 @@ pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
     state.identities.invitations = open;
 }
 
-/// Records whose join token a principal enrolls with. Earlier inviters remain unless it was revoked, because their
-/// certificates still work.
+/// Records who created the join token that a principal enrolls with. Earlier inviters are kept unless the principal was
+/// revoked, because the certificates from their tokens still work.
 pub(crate) fn note_enrollment(state: &mut State, id: &TokenId, principal: &str) {
     if state.principals.get(principal).is_some_and(|known| known.revoked) {
         state.identities.inviters.remove(principal);

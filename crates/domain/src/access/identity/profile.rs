@@ -11,10 +11,10 @@ use crate::machine::state::{Change, State};
 
 /// The longest name or address.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The most earlier addresses of one principal. The oldest stay, so that changing it often does not erase them.
+/// The most former addresses kept per principal. The oldest stay, so that frequent changes cannot erase them.
 const FORMER_EMAILS_MAX: usize = 16;
 
-/// What the identity provider or an admin calls a person. People may be able to choose these, so they grant nothing.
+/// A person's name and e-mail address. People may be able to choose these, so they grant no rights.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -23,7 +23,7 @@ pub struct Profile {
     pub email: String,
 }
 
-/// `NAME <ADDRESS>`, or the one that is known.
+/// Prints `NAME <ADDRESS>`, or only the part that is known.
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.display_name.as_str(), self.email.as_str()) {
@@ -135,7 +135,7 @@ pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Ch
     })
 }
 
-/// Records who entered or confirmed an address, and returns whether that is new. A token stands for its creator.
+/// Records who entered or confirmed an address, and returns whether that is new. An API token counts as its creator.
 fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     let (id, email) = (&order.principal, &order.profile.email);
     if email.is_empty() {
@@ -149,7 +149,7 @@ fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     known.email_setters.get_mut(id).is_some_and(|setters| setters.insert(setter))
 }
 
-/// An empty field keeps its value.
+/// Stores a profile. An empty field keeps its old value.
 pub(super) fn store(state: &mut State, id: &str, given: Profile) -> Change {
     let before = state.identities.profiles.get(id).cloned().unwrap_or_default();
     let or = |given: String, before: &str| {

@@ -1,4 +1,4 @@
-//! Ties a session to its sign-in at the identity provider, so that it ends when the provider withdraws the person.
+//! Ties a session to its sign-in at the identity provider, so that the session ends when the provider revokes access.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,17 +13,17 @@ use crate::secret::Sealed;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderSession {
-    /// Of the issuer and the client id. The refresh token is sent to no other.
+    /// The hash of the issuer and the client id. The refresh token is used only while they stay the same.
     pub client: Hash,
-    /// Of the issuer and the claim `sid`.
+    /// The hash of the issuer and the claim `sid`.
     pub sid: Option<Hash>,
     /// When the first ID token was issued, in seconds by the provider's clock.
     pub issued_s: u64,
-    /// Without one, the provider cannot be asked again.
+    /// Without a refresh token, the session cannot be checked with the provider again.
     pub refresh_token: Option<Sealed>,
     /// When the provider last confirmed the person.
     pub confirmed: Stamp,
-    /// The user info listed groups at the sign-in, so a later answer without them means that there are none.
+    /// Whether the UserInfo response listed groups at sign-in. If so, a later response without groups means "no groups".
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub groups_in_user_info: bool,
 }
@@ -35,7 +35,7 @@ pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
-    /// The person is refused, not only signed out. The approvals that they gave expire.
+    /// The person has lost access, in addition to being signed out. The approvals that they gave expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
 }
@@ -45,7 +45,7 @@ pub struct Withdraw {
 #[serde(deny_unknown_fields)]
 pub struct Refresh {
     pub session: SessionId,
-    /// Set if the provider replaced it.
+    /// The new refresh token, if the provider replaced it.
     pub refresh_token: Option<Sealed>,
     /// False if the person's groups could not be read afterwards.
     pub is_confirmed: bool,
@@ -59,12 +59,12 @@ pub struct Logout {
     pub issued_s: u64,
 }
 
-/// What a session's encrypted refresh token is bound to.
+/// The associated data with which a session's refresh token is encrypted.
 pub fn aad(id: &SessionId) -> String {
     format!("session/{id}/refresh-token")
 }
 
-/// The sessions that the provider has not confirmed for `interval_ms`, and that it can be asked about.
+/// The sessions that have a refresh token, and that the provider has not confirmed for `interval_ms`.
 pub fn due(
     state: &State,
     interval_ms: u64,
@@ -78,7 +78,7 @@ pub fn due(
 }
 
 impl Logout {
-    /// One command for each session that it ends. A replayed token does not end later sessions.
+    /// One command for each session that this logout ends. A replayed logout token does not end later sessions.
     pub fn withdrawals(&self, state: &State) -> Vec<Withdraw> {
         let is_named = |(id, own): &(&SessionId, &Session)| {
             let remote = state.identities.provider_sessions.get(*id);

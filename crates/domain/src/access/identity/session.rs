@@ -8,7 +8,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
 pub const LINK_TTL_MS_MAX: u64 = 15 * 60_000;
-/// The most sessions and links of one person. A further one ends the oldest.
+/// The most sessions and links that one person may have. Creating another ends the oldest.
 pub const PER_PERSON_MAX: usize = 32;
 /// A session's use is recorded at most this many times within its idle limit.
 const TOUCHES_PER_IDLE: u64 = 6;
@@ -16,7 +16,7 @@ const TOUCHES_PER_IDLE: u64 = 6;
 /// What holds a session's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// A sign-in link, which is good for nothing but starting a browser session.
+    /// A sign-in link, which can only start a browser session.
     Link,
     Browser,
     /// The certificate of a person who used single sign-on. It has no idle limit.
@@ -39,7 +39,7 @@ pub struct Session {
     /// The session ends when the principal's rights change, so enrolling a name again cannot revive it.
     pub principal_rev: u64,
     pub kind: Kind,
-    /// Of the link's secret, the cookie or the certificate.
+    /// The hash of the link's secret, the cookie or the certificate.
     pub secret_hash: Hash,
     /// The session that created the link. This one ends with it.
     pub parent: Option<SessionId>,
@@ -52,17 +52,17 @@ pub struct Session {
 }
 
 impl Session {
-    /// Whether a browser session has reached its idle limit. `seen` is its last use on this node, which the log may lack.
+    /// Whether a browser session has reached its idle limit. `seen` is its last use on this node, perhaps not yet recorded.
     pub fn is_idle(&self, seen: Stamp, now: Stamp) -> bool {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }
 
-    /// Whether it is idle even on a node that has seen a use which was not yet due to be recorded.
+    /// Whether the session is idle on every node, allowing for a last use that was too recent to be recorded.
     pub fn is_idle_everywhere(&self, now: Stamp) -> bool {
         self.is_idle(self.touch_due(), now)
     }
 
-    /// From when a use is recorded again.
+    /// The time after which the next use is recorded.
     pub fn touch_due(&self) -> Stamp {
         self.last_used.plus_millis(self.idle_ms / TOUCHES_PER_IDLE)
     }
@@ -73,7 +73,7 @@ impl Session {
 #[serde(deny_unknown_fields)]
 pub struct CreateLink {
     pub secret_hash: Hash,
-    /// The actor's session, unless it has an enrolled certificate.
+    /// The actor's session. `None` if the actor uses an enrolled certificate.
     pub parent: Option<SessionId>,
     pub ttl_ms: u64,
 }
@@ -93,7 +93,7 @@ impl RedeemLink {
     }
 }
 
-/// A session's id is the start of its secret's hash, so the secret finds it.
+/// A session's id is the start of its secret's hash, so a session can be looked up by its secret.
 pub fn id_of(secret_hash: &Hash) -> SessionId {
     let start = secret_hash.first_chunk().copied().unwrap_or_default();
     SessionId::from_random(u64::from_be_bytes(start))
@@ -107,7 +107,7 @@ pub fn find<'a>(state: &'a State, kind: Kind, secret_hash: &Hash, now: Stamp) ->
     (is_match && is_open(state, session, now)).then_some(session)
 }
 
-/// Whether the session with this secret has ended. That is final, so even an old State is proof of it.
+/// Whether the session with this secret has ended. Ending is final, so even a stale State gives a reliable "yes".
 pub fn has_ended(state: &State, secret_hash: &Hash, now: Stamp) -> bool {
     let session = state.identities.sessions.get(&id_of(secret_hash));
     session.is_some_and(|session| session.secret_hash == *secret_hash && !is_open(state, session, now))
@@ -135,7 +135,7 @@ pub(super) fn create_link(
     let principal_rev = state.principals.get(actor).ok_or_else(ended)?.rev;
     let parent = match &order.parent {
         None if super::is_enrolled(state, actor) => None,
-        // A browser session that could create a link would outlive its limits.
+        // A browser session may not create a link, because it could then extend itself past its limits.
         id => {
             let parent = id.as_ref().and_then(|id| state.identities.sessions.get(id));
             let is_own = |parent: &&Session| parent.principal == actor && parent.kind == Kind::Certificate;
@@ -180,7 +180,7 @@ pub(super) fn redeem_link(state: &mut State, at: Stamp, order: &RedeemLink) -> R
     Ok(start(state, at, session))
 }
 
-/// The same proposal can be committed twice when the leader changes.
+/// Whether the session exists already. The same proposal can be committed twice when the leader changes.
 pub(super) fn exists(state: &State, secret_hash: &Hash) -> bool {
     state.identities.sessions.contains_key(&id_of(secret_hash))
 }
@@ -195,7 +195,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
         if !is_open(state, &known, at) {
             end(state, &id);
         } else if known.principal == session.principal {
-            // The new session's parent goes last.
+            // The new session's parent is the last to be evicted.
             own.push((session.parent.as_ref() == Some(&id), known.last_used, id));
         }
     }
@@ -208,7 +208,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     change
 }
 
-/// The proposing node has checked the idle limit against uses that it could not record without a quorum.
+/// Records a use. The proposing node checks the idle limit, since only it knows of uses made while there was no quorum.
 pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {

@@ -37,7 +37,7 @@ pub struct SignIn {
     pub kind: Kind,
     pub secret_hash: Hash,
     pub limits: Limits,
-    /// Left out below cluster version 11.
+    /// Omitted below cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<Details>>,
 }
@@ -68,8 +68,8 @@ pub fn subject(issuer: &str, subject: &str) -> Hash {
     digest::of(&(issuer, subject))
 }
 
-/// The principal of a subject. A new one is named after the user, with a suffix from the subject: users may be able to
-/// choose their own name, and must not get one that a policy trusts.
+/// The principal of a subject. A new principal gets the user name plus a suffix derived from the subject, because users
+/// may be able to choose their own name and must not get one that a policy trusts.
 pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     if let Some(known) = known_principal(state, subject) {
         return known.clone();

@@ -38,7 +38,7 @@ pub struct Create {
     pub name: Name,
     pub secret_hash: Hash,
     pub role: Role,
-    /// Empty means all.
+    /// The tenants that the token may access. Empty means all.
     pub tenants: BTreeSet<TenantId>,
     pub ttl_ms: u64,
 }

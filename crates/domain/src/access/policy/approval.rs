@@ -25,9 +25,9 @@ pub const PENDING_MS: u64 = 24 * 3_600_000;
 pub const APPROVED_MS: u64 = 3_600_000;
 /// The most open approvals of one requester.
 pub const OPEN_PER_REQUESTER_MAX: usize = 20;
-/// The most open approvals in all.
+/// The most open approvals in the cluster.
 pub const OPEN_MAX: usize = 200;
-/// Ended ones that stay in State; the audit log keeps all.
+/// The most ended approvals that stay in State. The audit log keeps all of them.
 pub const ENDED_MAX: usize = 100;
 
 /// What needs approval.
@@ -45,13 +45,13 @@ pub struct Request {
     pub policy: String,
     /// Set if it concerns one existing tenant.
     pub tenant: Option<TenantId>,
-    /// A slug, or a number of tenants.
+    /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// One of each kind of tenant that it concerns, for the policies on approvers.
+    /// The affected tenants, one of each kind. Policies about approvers are evaluated against these.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
-    /// What it would do, in words that complete "asks to". Empty before release 0.3.
+    /// What the request would do, as a phrase that follows "asks to". Empty before release 0.3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub summary: String,
     /// The requester's reason.
@@ -66,7 +66,7 @@ pub struct Approval {
     pub requester: String,
     pub created: Stamp,
     pub expires: Stamp,
-    /// As stored. `status_at` also considers the time.
+    /// The stored status. `status_at` also accounts for expiry.
     pub status: Status,
     /// Who approved or rejected it.
     pub decider: String,
@@ -99,7 +99,7 @@ impl Status {
 }
 
 impl Approval {
-    /// An approval also expires when its approver is revoked, or loses the role for it.
+    /// The status at `now`. An approval also expires when its approver is revoked or loses the required role.
     pub fn status_at(&self, state: &State, now: Stamp) -> Status {
         let is_active = |id: &String| {
             state.principals.get(id).is_some_and(|known| {
@@ -132,7 +132,7 @@ pub struct Decide {
 /// The audit action of reading a tenant's errors in full. They may quote rows.
 pub const READ_ERRORS: &str = "tenant.read_errors";
 
-/// Whether the principal needs an approval for this command whatever the policies say, because its role may only ask.
+/// Whether the principal's role may only request this command, so that it needs approval regardless of policies.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
         Command::Witness(record) => record.action == READ_ERRORS,
@@ -145,7 +145,7 @@ pub fn is_access_request(state: &State, principal: &str, command: &Command) -> b
             .is_some_and(|known| role::may_request(known.role, Action::CreateReadOnlyLogin))
 }
 
-/// A requester's approvals of this content.
+/// A requester's approvals for the request with this content hash.
 pub fn matching<'a>(
     state: &'a State,
     requester: &'a str,
@@ -160,7 +160,7 @@ pub fn get<'a>(state: &'a State, id: &ApprovalId) -> Result<&'a Approval, Refusa
     known.ok_or_else(|| Refusal::ApprovalNotFound(id.to_string()))
 }
 
-/// A repeated request joins the open approval.
+/// Opens an approval. A repeated request reuses the one that is open.
 pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
     if state.policies.approvals.contains_key(&order.id)
         || matching(state, actor, &order.content).any(|known| known.status_at(state, at).is_open())
@@ -245,7 +245,7 @@ pub(crate) fn check_usable(state: &State, actor: &str, id: &ApprovalId) -> Resul
     }
 }
 
-/// Marks it as used, in the same commit as the change that it allowed.
+/// Marks an approval as used, in the same commit as the change that it allowed.
 pub(crate) fn spend(state: &mut State, id: &ApprovalId) {
     if let Some(approval) = state.policies.approvals.get_mut(id) {
         Arc::make_mut(approval).status = Status::Used;
@@ -266,7 +266,7 @@ pub(crate) fn expire_given_by(state: &mut State, approver: &str) {
     }
 }
 
-/// What the audit record of an approved change says in addition.
+/// The text that is added to the audit record of an approved change.
 pub(crate) fn note(state: &State, id: Option<&ApprovalId>) -> String {
     let approval = id.and_then(|id| get(state, id).ok());
     approval.map_or_else(String::new, |known| {

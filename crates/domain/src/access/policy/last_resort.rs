@@ -5,7 +5,7 @@ use crate::access::role::Role;
 use crate::ids::{Stamp, TokenId};
 use crate::machine::state::State;
 
-/// How long an admin who was recovered with the root key may change policies, whatever they say.
+/// How long an admin who was recovered with the root key may change policies, even if they forbid it.
 pub const RECOVERY_MS: u64 = 3_600_000;
 
 /// Whether a node created this join token for an admin, which it does only when given the root key.
@@ -15,8 +15,8 @@ pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
     state.policies.are_in_force() && creator.is_some_and(|known| known.role == Role::Node)
 }
 
-/// Whether this principal may read and change policies whatever they say: the only enrolled admin, or one who was just
-/// recovered with the root key.
+/// Whether this principal may read and change policies even if they forbid it. That holds for the only enrolled admin,
+/// and for one who was just recovered with the root key.
 pub fn is_last_resort(state: &State, principal: &str, now: Stamp) -> bool {
     let admins = state.principals.values().filter(|known| known.role == Role::Admin && !known.revoked);
     let mut admins = admins.filter(|known| identity::is_enrolled(state, &known.id));

@@ -25,7 +25,7 @@ use crate::values::Name;
 pub const POLICIES_MAX: usize = 200;
 /// The longest policy.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The size of all policies together. Each node parses them again after a change.
+/// The limit on the total size of all policies. Each node parses them again after a change.
 pub const TOTAL_BYTES_MAX: usize = 256 << 10;
 
 /// What the state holds about policies.
@@ -37,7 +37,7 @@ pub struct Policies {
     pub digest: Hash,
     /// When `documents` last changed.
     pub changed: Revision,
-    /// Tenants that were deleted under policies, which go on protecting their operations and audit records.
+    /// Tenants that were deleted while policies existed. The policies still protect their operations and audit records.
     pub deleted: OrdMap<TenantId, Resource>,
     pub approvals: OrdMap<ApprovalId, Arc<Approval>>,
     /// When each admin was last recovered with the root key.

@@ -9,7 +9,7 @@ use crate::ids::TenantId;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 
-/// A tenant, or with an empty slug the fleet.
+/// A tenant as policies see it. An empty slug means the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Resource {
@@ -34,7 +34,7 @@ impl Resource {
         region.map_or("", |region| region.as_str())
     }
 
-    /// Of a tenant that may have been deleted. One of which nothing is remembered has its id as its slug.
+    /// The resource for a tenant that may have been deleted. If the tenant is unknown, its id is used as the slug.
     pub fn of_id(state: &State, id: &TenantId) -> Resource {
         if let Some(tenant) = state.tenants.get(id) {
             return Resource::of(state, tenant);

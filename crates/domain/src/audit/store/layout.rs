@@ -1,9 +1,9 @@
 //! The names of the objects in the audit store. They are the index of a search.
 //!
 //! ```text
-//! audit/marker                                                           tells a mounted folder from an empty one
+//! audit/marker                                                           shows that the folder is mounted
 //! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   a segment with one of its parts
-//! audit/postgres/2026-12-29/server/…                                     the same for a part of no tenant
+//! audit/postgres/2026-12-29/server/…                                     the same for a part without a tenant
 //! audit/members/MEMBER/ENTRY.v1                                          a segment without parts, written last
 //! ```
 //! A segment's object is an encoded `AuditSegment`, followed by [`TAG_BYTES`] bytes that only the registry can check.
@@ -13,13 +13,13 @@ use crate::ids::{Stamp, TenantId};
 use crate::values::Name;
 
 pub const MARKER: &str = "audit/marker";
-/// Has a folder for each day in UTC.
+/// The folder that has one subfolder for each UTC day.
 pub const DAYS: &str = "audit/postgres";
-/// Has a folder for each member.
+/// The folder that has one subfolder for each member.
 pub const MEMBERS: &str = "audit/members";
-/// Takes the place of a tenant's id.
+/// Replaces the tenant id in the names of parts that have no tenant.
 pub const SERVER: &str = "server";
-/// The registry's HMAC-SHA-256 of an object's name and content.
+/// The length of an object's tag, which is the registry's HMAC-SHA-256 of its name and content.
 pub const TAG_BYTES: usize = 32;
 
 /// The folder of a day below [`DAYS`]. Such names sort by time.
@@ -36,12 +36,12 @@ pub fn entry(member: &Name, entry: u64) -> String {
 /// The name of one part's object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartName {
-    /// The time of its latest record, and of its earliest.
+    /// The time of the part's latest record. `first` is that of its earliest.
     pub last: Stamp,
     pub first: Stamp,
     /// Identifies the part. One member's ids sort in the order of its chain.
     pub id: String,
-    /// `None`: the server, or a tenant that the member may not report on.
+    /// `None` if the part concerns the server, or a tenant that the member may not report on.
     pub tenant: Option<TenantId>,
 }
 

@@ -19,7 +19,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// What audit records call it.
+/// The resource name of the audit store in audit records.
 pub const RESOURCE: &str = "audit";
 
 /// What the registry remembers of the audit store.
@@ -28,7 +28,7 @@ pub const RESOURCE: &str = "audit";
 pub struct AuditStore {
     /// The backup stores that have been the fleet's audit store. The last one is in use.
     pub used: Vec<UsedStore>,
-    /// Each member's last stored segment, also after the member was removed. It lags by up to a minute.
+    /// Each member's last stored segment, up to a minute out of date. The entry stays after the member is removed.
     pub members: OrdMap<Name, MemberHead>,
     /// The last break in each member's chain.
     pub breaks: OrdMap<Name, Break>,
@@ -54,7 +54,7 @@ impl UsedStore {
         UsedStore { name: store.name.clone(), url: store.url.clone() }
     }
 
-    /// The backup store at its URL, which may have been removed, or added again under another name.
+    /// Finds the backup store by URL, because it may have been removed, or added again under another name.
     pub fn find<'a>(&self, state: &'a State) -> Option<&'a Store> {
         let named = state.backup_stores.get(&self.name).into_iter();
         named.chain(state.backup_stores.values()).find(|store| store.url == self.url)
@@ -65,7 +65,7 @@ impl UsedStore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberHead {
-    /// The registry numbers a member's segments from 1 without gaps, whatever their chains. See [`layout::entry`].
+    /// The registry numbers a member's segments from 1 without gaps, even across chains. See [`layout::entry`].
     pub entry: u64,
     pub chain_id: String,
     pub sequence: u64,
@@ -80,7 +80,7 @@ pub struct Break {
     pub detail: String,
 }
 
-/// Up to where the SIEM has received both logs.
+/// How much of both logs the SIEM has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Position {
@@ -90,7 +90,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Takes whatever is further in `other`.
+    /// Advances each position that is further ahead in `other`.
     pub fn advance(&mut self, other: &Position) {
         self.revision = self.revision.max(other.revision);
         for (member, entry) in &other.entries {
@@ -113,7 +113,7 @@ pub enum Order {
     Verified(verification::Attempt),
 }
 
-/// What an admin changes about the stores. What is `None` or false stays as it is.
+/// An admin's change to the audit stores. A field that is `None` or false changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -151,7 +151,7 @@ impl Settings {
         Ok(before.0 != state.audit_regions || before.1 != state.audit_verification)
     }
 
-    /// For its audit record.
+    /// Describes the change for its audit record.
     pub(crate) fn summary(&self) -> impl Iterator<Item = String> + use<> {
         let parts = [
             (self.clear_region.as_ref()).map(|region| format!("region {region} uses the fleet's store")),
@@ -225,7 +225,7 @@ impl Order {
     }
 }
 
-/// The fleet's audit store: the backup store that `setting` names, or else the one in use, or else the oldest that is no copy.
+/// Chooses the fleet's audit store: the one that `setting` names, else the one in use, else the oldest non-copy store.
 pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
     let mut stores = state.backup_stores.values();
     if !setting.is_empty() {

@@ -1,4 +1,4 @@
-//! What the leader knows of members' auditing, and the records that a search therefore misses.
+//! Tracks members' reports about auditing, and lists the records that a search cannot see.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// What an agent lists with its steps if it records what happens in PostgreSQL.
+/// The capability that an agent reports if it records what happens in PostgreSQL.
 pub const CAPABILITY: &str = "audit_log";
-/// The action of the record, and the kind of the report, that a use of `reeve-agent psql` leaves.
+/// The audit action and the report kind for a use of `reeve-agent psql`.
 pub const EMERGENCY_ACCESS: &str = "EMERGENCY ACCESS";
 /// An older report counts as missing.
 const FRESH_MS: u64 = 30_000;
-/// The members that one caveat names.
+/// The most members that one caveat names.
 const NAMED_MAX: usize = 5;
 
 /// A member's last report.
@@ -26,15 +26,15 @@ pub struct Report {
     pub gaps: Vec<String>,
     /// Who last opened psql as superuser, if that was in the last hour.
     pub emergency_access: Option<String>,
-    /// Since when it has had segments without any being stored.
+    /// Since when the member has had segments waiting, with none being stored.
     pub stalled_since: Option<Stamp>,
     /// It has more segments than it could send.
     pub has_backlog: bool,
-    /// Why its segments were last not stored.
+    /// Why the last attempt to store its segments failed.
     pub error: String,
 }
 
-/// What one leader has received and tried.
+/// The reports that the current leader has received, and the result of its forwarding.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     pub members: BTreeMap<Name, Report>,
@@ -49,7 +49,7 @@ impl Reports {
     }
 }
 
-/// Each member, and whether its server's log is the provider's.
+/// Each member, and whether a hosting provider controls its server's log.
 pub(crate) fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
     state.groups.values().flat_map(move |group| {
         let is_providers = features::lacks(state, &group.name, Feature::AuditLog);
@@ -57,7 +57,7 @@ pub(crate) fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
     })
 }
 
-/// The members' records that a search of these tenants cannot see. No tenants: all of them.
+/// Describes the members' records that a search of these tenants cannot see. Empty `tenants` means all tenants.
 pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now: Stamp) -> Vec<String> {
     let is_concerned = |member: &&Member| {
         let may_report = |tenant| super::tenants::may_report(state, &member.name, tenant);

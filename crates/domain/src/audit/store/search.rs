@@ -1,4 +1,4 @@
-//! The records of both audit logs in one form, the filter of a search, and the page that its sources fill.
+//! Searches both audit logs: a common event type, the filter, and the collection of one page of results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ impl Event {
         (self.time, self.id.clone())
     }
 
-    /// The actor, or the person who signed in: a sign-in's caller has no identity yet.
+    /// The actor. For a sign-in, whose caller has no identity yet, it is the person who signed in.
     fn principal(&self) -> &str {
         let signed_in = self.session_owner().filter(|_| self.action == "session.sign_in");
         signed_in.unwrap_or(&self.actor)
@@ -98,7 +98,7 @@ impl Event {
         self.resource.strip_prefix("principal/").filter(|_| self.action.starts_with("session."))
     }
 
-    /// Adds the name and the address that its person has now.
+    /// Adds the current name and e-mail address of the event's person.
     pub fn add_name(&mut self, profiles: &OrdMap<String, Profile>) {
         if let Some(profile) = profiles.get(self.principal()) {
             self.actor_name.clone_from(&profile.display_name);
@@ -106,14 +106,14 @@ impl Event {
         }
     }
 
-    /// For people: the person without the cluster's name, or else the operation, the role or the member.
+    /// The actor for display: the person without the cluster's name, or else the operation, the role or the member.
     pub fn by(&self) -> &str {
         let person = profile::short_id(self.principal());
         let known = [person, &self.operation_id, &self.role, &self.member];
         known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
     }
 
-    /// For people: the statement or else the resource, and the detail.
+    /// The details for display: the statement (or else the resource), followed by the detail.
     pub fn details(&self) -> String {
         let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
         let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
@@ -214,7 +214,8 @@ impl Filter {
     }
 }
 
-/// The newest matches below a key. Each source offers its events, newest first, until they are not wanted or its time is up.
+/// Collects the newest matching events below a key. Each source offers its events, newest first, until no more are
+/// needed or it times out.
 #[derive(Clone, Debug)]
 pub struct Hits {
     filter: Filter,
@@ -222,9 +223,9 @@ pub struct Hits {
     since: Stamp,
     before: Key,
     size: usize,
-    /// One more than a page, which shows that another page follows.
+    /// Holds up to one event more than a page. The extra event shows that another page follows.
     events: BTreeMap<Key, Event>,
-    /// A source has not offered its events below this key.
+    /// A source stopped at this key, so the page must not include older events.
     floor: Option<Key>,
 }
 
@@ -265,8 +266,8 @@ impl Hits {
         *key > start_of(self.since) && self.floor.iter().chain(oldest).all(|bound| key > bound)
     }
 
-    /// Ends the page above the events that a source has not offered. Returns false, and does nothing, if the next page
-    /// would then be the same as this one.
+    /// Ends the page at `key`, because a source stopped there. Returns false, and does nothing, if the next page would
+    /// then be the same as this one.
     pub fn stop_at(&mut self, key: Key) -> bool {
         let advances = key < self.before;
         if advances {

@@ -40,11 +40,11 @@ pub fn slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a str> {
     known.map(|slug| slug.as_str())
 }
 
-/// How a tenant came to be.
+/// How a tenant was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Named(String),
-    /// It is this deleted tenant, under a new id and perhaps another slug.
+    /// It was undeleted from this tenant, and has a new id and perhaps another slug.
     Undeleted(TenantId),
 }
 

@@ -13,14 +13,14 @@ use crate::machine::state::State;
 use crate::values::Name;
 
 pub(super) const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=90 * DAY_MS;
-/// After a problem or a failure, so that an alert resolves soon after the repair.
+/// The interval after a problem or a failure. It is short so that an alert resolves soon after the repair.
 const RETRY_MS: u64 = 3_600_000;
 
 /// What the registry remembers of verifications.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verification {
-    /// `None`: a day.
+    /// The interval between verifications. `None` means one day.
     pub every_ms: Option<u64>,
     /// When the last attempt ended.
     pub attempted: Option<Stamp>,
@@ -31,7 +31,7 @@ pub struct Verification {
     pub problems: Option<Problems>,
     /// The digest of the problems that an admin has accepted. Any other set of problems raises the alert again.
     pub accepted: Option<Hash>,
-    /// By store, as last seen.
+    /// Each store's last known Object Lock status.
     pub locks: OrdMap<Name, Lock>,
 }
 
@@ -41,15 +41,15 @@ pub struct Verification {
 pub struct Problems {
     pub count: u32,
     pub first: String,
-    /// Of all their descriptions.
+    /// The hash of all the problems' descriptions.
     pub digest: Hash,
 }
 
-/// What came of one attempt.
+/// The result of one attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attempt {
-    /// Among the stores that could be read.
+    /// The problems in the stores that could be read.
     pub problems: Option<Problems>,
     /// Why a store could not be read.
     pub error: Option<String>,
@@ -57,7 +57,7 @@ pub struct Attempt {
 }
 
 impl Problems {
-    /// `None` if there are none.
+    /// Returns `None` if `details` is empty.
     pub fn of(details: &[String]) -> Option<Problems> {
         Some(Problems {
             count: u32::try_from(details.len()).unwrap_or(u32::MAX),
@@ -66,7 +66,7 @@ impl Problems {
         })
     }
 
-    /// In one line.
+    /// Describes the problems in one line.
     pub fn summary(&self) -> String {
         match self.count {
             1 => self.first.clone(),

@@ -6,18 +6,19 @@ use std::io::{self, BufRead, IsTerminal, Write};
 
 use super::dry_run::DryRunArgs;
 use crate::failure::Failure;
+use crate::output::printable_lines;
 
-/// What is at stake.
+/// The texts of a confirmation prompt.
 pub struct Confirmation<'a> {
     /// What must be typed.
     pub expected: &'a str,
-    /// What did not happen when it is not: "cho-ray was not deleted".
+    /// The error if the user does not confirm: "cho-ray was not deleted".
     pub stays: String,
-    /// Told to whoever types: "this destroys all data of cho-ray".
+    /// Shown before the prompt: "this destroys all data of cho-ray".
     pub warning: String,
 }
 
-/// What was given by flag, or else what a person at a terminal types. Who only tries there types it when it is meant.
+/// The value of `--confirm`, or else the name that the user types. A dry run on a terminal does not prompt.
 pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<String, Failure> {
     match given {
         Some(given) => Ok(given),
@@ -34,7 +35,7 @@ fn typed(stake: &Confirmation) -> Result<String, Failure> {
     }
     let io_failure = |error: io::Error| Failure::error(stays, error.to_string());
     let mut err = io::stderr().lock();
-    write!(err, "{warning}. Type {expected} to continue: ").map_err(io_failure)?;
+    write!(err, "{}. Type {expected} to continue: ", printable_lines(warning)).map_err(io_failure)?;
     err.flush().map_err(io_failure)?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).map_err(io_failure)?;

@@ -155,7 +155,7 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
 fn print_text(session: &Session, name: &str, text: String) -> Result<(), Failure> {
     use crate::output::format::OutputFormat::{Table, Wide};
     match session.form() {
-        Table | Wide => session.put(&text).map(drop),
+        Table | Wide => session.put_document(text),
         _ => session.print(&Text { name: name.to_owned(), text }),
     }
 }

@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::bytes;
+use super::{bytes, printable};
 use crate::session::Session;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ impl Meter {
             return self.hide();
         }
         if session.is_watched() {
-            self.line.get_or_insert_with(spinner).set_message(text);
+            self.line.get_or_insert_with(spinner).set_message(printable(&text));
         } else if self.logged.get_or_insert_with(Instant::now).elapsed() >= LOG_INTERVAL {
             self.logged = None;
             session.say(&format!("   {text}"));

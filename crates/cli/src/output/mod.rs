@@ -2,6 +2,7 @@
 
 pub mod checklist;
 pub mod env;
+mod escape;
 pub(crate) mod format;
 mod humanize;
 pub(crate) mod junit;
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 
+pub use escape::{printable, printable_lines, printable_with_colours};
 pub use humanize::{ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 

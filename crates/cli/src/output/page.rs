@@ -8,6 +8,7 @@
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table as Grid, Width, presets};
 use unicode_width::UnicodeWidthStr;
 
+use super::printable_lines;
 use crate::failure::Failure;
 
 /// Between two columns.
@@ -289,7 +290,7 @@ impl Part {
         let lines = [&self.title, &body, &self.foot];
         let lines: Vec<&str> =
             lines.into_iter().map(String::as_str).filter(|line| !line.is_empty()).collect();
-        lines.join("\n")
+        printable_lines(&lines.join("\n"))
     }
 }
 
@@ -327,8 +328,9 @@ impl Table {
         let every = 0..self.head.len();
         let there = every.filter(|i| options.wide || self.head[*i].kind != ColumnFit::Wide);
         let mut table = self.only(&there.collect::<Vec<_>>());
-        for cell in table.rows.iter_mut().flatten().filter(|cell| cell.is_empty()) {
-            cell.push('-');
+        // Cells are escaped before their widths are measured.
+        for cell in table.rows.iter_mut().flatten() {
+            *cell = if cell.is_empty() { "-".to_owned() } else { printable_lines(cell) };
         }
         let max_width = options.width.filter(|_| !options.wide);
         let wrapped = max_width.and_then(|max_width| table.give_way(max_width, options.no_headers));
@@ -412,7 +414,7 @@ fn lined_up(pairs: &[(String, String)]) -> String {
     let mut grid = Grid::new();
     grid.load_style(presets::NOTHING);
     for (name, value) in pairs {
-        grid.add_row([name, value]);
+        grid.add_row([printable_lines(name), printable_lines(value)]);
     }
     finished(&mut grid, None)
 }

@@ -15,7 +15,7 @@ use tonic::Request;
 use crate::context_file::{self, Contexts};
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
-use crate::output::{PageOptions, Show, env, time};
+use crate::output::{PageOptions, Show, env, printable_lines, printable_with_colours, time};
 
 /// Options of every verb.
 #[derive(Clone, Debug, Default, Args)]
@@ -192,8 +192,8 @@ impl Session {
             OutputFormat::Json => result.json(),
             OutputFormat::Jsonl => result.lines().join("\n"),
             OutputFormat::Yaml => result.yaml()?,
-            OutputFormat::Name => result.names().join("\n"),
-            OutputFormat::Env => env::env(result.to_json())?,
+            OutputFormat::Name => printable_lines(&result.names().join("\n")),
+            OutputFormat::Env => escape_on_terminal(env::env(result.to_json())?),
         };
         match text.is_empty() {
             true => Ok(()),
@@ -215,6 +215,11 @@ impl Session {
     /// Writes a line of results. A reader that has gone away has seen enough.
     pub fn out(&self, line: &str) -> Result<(), Failure> {
         self.put(&format!("{line}\n")).map(drop)
+    }
+
+    /// Writes a document such as SQL or CSV. A file or a pipe gets it unchanged; on a terminal it is escaped.
+    pub fn put_document(&self, text: String) -> Result<(), Failure> {
+        self.put(&escape_on_terminal(text)).map(drop)
     }
 
     /// Writes a piece of results as it is; says whether somebody still reads.
@@ -241,18 +246,26 @@ impl Session {
 
     /// Writes a message that even --quiet does not hold back.
     pub fn complain(&self, message: &str) {
+        let message = match self.uses_colour() {
+            true => printable_with_colours(message),
+            false => printable_lines(message),
+        };
         // There is nowhere left to tell of a standard error that is closed.
         let _ = writeln!(io::stderr().lock(), "{message}");
     }
 
     /// Dresses a word in a colour, where colours are welcome.
     pub fn paint(&self, colour: Colour, text: &str) -> String {
-        let is_unwelcome =
-            self.globals.no_color || std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
-        if is_unwelcome || !io::stderr().is_terminal() {
+        if !self.uses_colour() {
             return text.to_owned();
         }
         format!("\u{1b}[{}m{text}\u{1b}[0m", colour as u8)
+    }
+
+    fn uses_colour(&self) -> bool {
+        let is_disabled =
+            self.globals.no_color || std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
+        !is_disabled && io::stderr().is_terminal()
     }
 
     fn connect(&self) -> Result<Connection, Failure> {
@@ -313,6 +326,10 @@ impl Session {
         };
         Ok((name, context))
     }
+}
+
+fn escape_on_terminal(text: String) -> String {
+    if io::stdout().is_terminal() { printable_lines(&text) } else { text }
 }
 
 fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {

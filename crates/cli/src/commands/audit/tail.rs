@@ -9,8 +9,8 @@ use super::export::record_of;
 use super::views::{Entries, Entry};
 use crate::commands::tenant;
 use crate::failure::{Exit, Failure};
-use crate::output::Show;
 use crate::output::format::OutputFormat;
+use crate::output::{Show, printable_lines};
 use crate::session::Session;
 
 const FLEET: &str = "fleet";
@@ -145,7 +145,7 @@ fn tell(session: &Session, mut entry: Entry) -> Result<bool, Failure> {
         OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env => {
             let options = session.page_options();
             session.add_name(&mut entry.actor);
-            entry.line(options.width.filter(|_| !options.wide))
+            printable_lines(&entry.line(options.width.filter(|_| !options.wide)))
         }
     };
     session.put(&format!("{text}\n"))

@@ -110,11 +110,11 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
         results.add(&tenant.slug, outcome);
     }
     match args.csv {
-        true => session.put(&results.csv()?).map(drop)?,
+        true => session.put_document(results.csv()?)?,
         false => session.print(&results)?,
     }
     for failed in &results.failed {
-        session.complain(&format!("{}: {}", failed.tenant, results::printable(&failed.error)));
+        session.complain(&format!("{}: {}", failed.tenant, crate::output::printable(&failed.error)));
     }
     match results.failed.len() {
         0 => Ok(()),

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::execute::{Column, Kind, Rows};
 use crate::failure::Failure;
-use crate::output::{self, Page, Show, table};
+use crate::output::{self, Page, Show, printable, table};
 
 const TENANT: &str = "tenant";
 /// The text of all tenants' rows, which are printed together.
@@ -109,16 +109,6 @@ fn as_text(kind: Kind, cell: &str) -> String {
         text.push(c);
     }
     text
-}
-
-/// Without the characters that could move a terminal's cursor or reorder its text.
-pub(super) fn printable(text: &str) -> String {
-    let shown =
-        |c: char| match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => c.escape_default().to_string(),
-            false => c.to_string(),
-        };
-    text.chars().map(shown).collect()
 }
 
 impl Serialize for Results {

@@ -40,7 +40,7 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     let (entry, migration) = found.ok_or_else(|| no_version(&args.channel, wanted))?;
     let sql = download(session, migration.file.as_ref()).await?.unwrap_or_default();
     if matches!(session.form(), OutputFormat::Table | OutputFormat::Wide) {
-        return session.put(&sql).map(drop);
+        return session.put_document(sql);
     }
     session.print(&Source {
         channel: args.channel,

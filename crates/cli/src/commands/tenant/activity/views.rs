@@ -4,7 +4,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use super::slow_statements::SlowLog;
-use crate::output::{Page, Show, bytes, col, cut, rough, spare, table, wide};
+use crate::output::{Page, Show, bytes, col, cut, printable, rough, spare, table, wide};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Activity {
@@ -115,7 +115,7 @@ impl Show for Activity {
                 one.transaction_ms.map(rough).unwrap_or_default(),
                 blockers.join(","),
                 one.wait_event.clone(),
-                one.role.clone(),
+                printable(&one.role),
                 one.application.clone(),
                 one.client_address.clone(),
                 one.statement.clone(),
@@ -177,7 +177,7 @@ impl Show for Activity {
 fn table_row(table: &Table) -> Vec<String> {
     let about = if table.size_is_estimate { "about " } else { "" };
     let rows = table.estimated_rows.map(|rows| rows.to_string());
-    vec![format!("{about}{}", bytes(table.size_bytes)), rows.unwrap_or_default(), table.name.clone()]
+    vec![format!("{about}{}", bytes(table.size_bytes)), rows.unwrap_or_default(), printable(&table.name)]
 }
 
 fn time(ms: f64) -> String {
@@ -206,5 +206,18 @@ impl Signalled {
 impl Show for Signalled {
     fn page(&self) -> Page {
         self.sentence("was").into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_in_a_table_name_are_escaped() {
+        let name = "public.a\u{1b}[2J\nb".to_owned();
+        let table = Table { name, size_bytes: 1, size_is_estimate: false, estimated_rows: None };
+        let text = Activity { tables: vec![table], ..Activity::default() }.table();
+        assert!(text.ends_with(r"public.a\u{1b}[2J\nb"), "{text:?}");
     }
 }

@@ -96,7 +96,7 @@ impl From<v1::GetLoadHistoryResponse> for LoadHistory {
 
 fn row(metric: Metric, points: &[history::Point], start: Stamp) -> Vec<String> {
     let name = match metric {
-        Metric::QueryTime => "query time",
+        Metric::QueryTime => "load",
         Metric::Transactions => "tps",
         Metric::Connections => "connections",
         Metric::LockWaits => "lock waits",

@@ -26,14 +26,14 @@ const HELP: &str = "Examples:
   reeve top --history --tenant cho-ray
 
 On a terminal the table is refreshed until Ctrl-C. Rates are of the last five seconds.
-QUERY TIME is the time spent in statements per second: 100 % is one statement running all the time.";
+LOAD is the time spent in statements per second: 100 % is one statement running all the time.";
 
 /// List the tenants with the most load
 #[derive(Debug, Args)]
 #[command(after_help = HELP, group(ArgGroup::new("subject").args(["tenant", "group"])))]
 pub struct Top {
     /// What to sort by
-    #[arg(long, value_enum, default_value_t = Sort::QueryTime)]
+    #[arg(long, value_enum, default_value_t = Sort::Load)]
     sort: Sort,
     /// How many tenants to list, 1 to 1000
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
@@ -57,7 +57,8 @@ pub struct Top {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Sort {
-    QueryTime,
+    #[value(alias = "query-time")]
+    Load,
     Transactions,
     Connections,
     LockWaits,
@@ -75,7 +76,7 @@ pub async fn run(args: Top, session: &Session) -> Result<(), Failure> {
         return session.print(&LoadHistory::from(answer.into_inner()));
     }
     let order = match args.sort {
-        Sort::QueryTime => Order::QueryTime,
+        Sort::Load => Order::QueryTime,
         Sort::Transactions => Order::Transactions,
         Sort::Connections => Order::Connections,
         Sort::LockWaits => Order::LockWaits,

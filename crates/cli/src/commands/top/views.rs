@@ -115,7 +115,7 @@ impl Show for Ranking {
             col("TENANT"),
             spare("GROUP"),
             col("TPS"),
-            col("QUERY TIME"),
+            col("LOAD"),
             col("CONNS"),
             col("LOCK WAITS"),
             col("I/O PER S"),

@@ -83,7 +83,7 @@ struct Chart<'a> {
 
 fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &[MarkLine]) -> Markup {
     let title = match metric {
-        Metric::QueryTime => visit.t("Load (query time)"),
+        Metric::QueryTime => visit.t("Load"),
         Metric::Transactions => visit.t("Transactions a second"),
         Metric::Connections => visit.t("Connections"),
         Metric::LockWaits => visit.t("Waiting for a lock"),

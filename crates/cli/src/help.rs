@@ -21,7 +21,7 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
             ("op", "Follow and retry operations"),
             ("maintain", "Vacuum, analyze and reindex"),
             ("integrity", "Check databases for damage"),
-            ("explain", "Explain an error reason"),
+            ("explain", "Explain an error or an alert"),
             ("doctor", "Check this machine's setup"),
             ("debug", "Collect diagnostics"),
         ],
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_fits_60_lines_of_100_columns_however_it_is_asked_for() {
+    fn the_page_fits_60_lines_of_100_columns() {
         for words in ["reeve --help", "reeve -h", "reeve help", "reeve"] {
             let page = command().try_get_matches_from(words.split(' ')).unwrap_err().to_string();
             assert!(page.contains("Find and fix problems:\n  status "), "{words}: {page}");

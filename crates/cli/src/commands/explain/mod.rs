@@ -1,5 +1,6 @@
-//! `reeve explain`: prints the meaning of an error reason and how to fix it.
+//! `reeve explain`: prints the meaning of an error reason and how to fix it, or an alert's runbook.
 
+mod alert;
 mod operation;
 mod operation_codes;
 mod reasons;
@@ -19,13 +20,13 @@ use crate::output::format::OutputFormat;
 use crate::output::{Page, Show, col, cut, table, wide, wrap};
 use crate::session::Session;
 
-/// Explain an error reason: what it means, what to do, and whether to retry
+/// Explain an error reason or an alert: what it means, what to do, and whether to retry
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain list\n\nWorks offline."
+    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain AgentSilent\n  reeve explain list\n\nWorks offline."
 )]
 pub struct Explain {
-    /// The reason from an error or a failed operation, a SQLSTATE, or `list` to show all
+    /// The reason from an error or a failed operation, a SQLSTATE, an alert's name, or `list` to show all reasons
     reason: String,
 }
 
@@ -91,7 +92,10 @@ pub fn run(args: &Explain, session: &Session) -> Result<(), Failure> {
     if let Some(one) = all().into_iter().find(|one| one.reason == wanted) {
         return session.print(&one);
     }
-    match operation::find(&wanted) {
+    if let Some(one) = operation::find(&wanted) {
+        return session.print(&one);
+    }
+    match alert::find(&wanted) {
         Some(one) => session.print(&one),
         None => Err(unknown(&wanted)),
     }
@@ -108,6 +112,9 @@ fn unknown(wanted: &str) -> Failure {
     let near = known.map(|reason| (alike(&reason), reason));
     let near = near.filter(|(alike, _)| *alike > 0).max_by_key(|(alike, _)| *alike);
     let fix = match near {
+        _ if wanted.starts_with("A_") => {
+            format!("for an alert's id, use `reeve alert get {}`", wanted.to_lowercase())
+        }
         Some((_, reason)) => format!("did you mean {reason}? `reeve explain list` shows all of them"),
         None => "`reeve explain list` shows all of them".to_owned(),
     };
@@ -294,6 +301,7 @@ mod tests {
     #[test]
     fn a_near_miss_is_told() {
         assert!(unknown("TENANT_MISSING").fix.contains("did you mean TENANT_"));
+        assert!(unknown("A_01AB").fix.contains("`reeve alert get a_01ab`"));
         assert!(unknown("XYZZY").fix.starts_with("`reeve explain list`"));
     }
 }

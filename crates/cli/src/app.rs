@@ -137,8 +137,9 @@ enum TopCommand {
     Version,
 }
 
-/// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: &[&str] = &[
+/// The nouns that call a registry, and so take `--nodes ADDRESSES`. The flag cannot be global, because `dev` has
+/// its own `--nodes COUNT`.
+const NOUNS_WITH_NODES: &[&str] = &[
     "status",
     "key",
     "tenant",
@@ -189,32 +190,31 @@ const ASKING: &[&str] = &[
     "mask",
 ];
 
-/// The whole command line.
+/// The definition of all commands and options.
 pub fn command() -> Command {
     let command = Cli::command().mut_arg("nodes", |nodes| nodes.global(false));
     let command = crate::args::reason::add(command, "");
-    let command = command.mut_subcommands(|noun| match ASKING.contains(&noun.get_name()) {
+    let command = command.mut_subcommands(|noun| match NOUNS_WITH_NODES.contains(&noun.get_name()) {
         true => with_nodes(noun),
         false => noun,
     });
-    let command = crate::args::synonyms::add(command);
+    let command = crate::verbs::add_aliases(command, "");
     crate::help::grouped(crate::args::flags::forgiving(command))
 }
 
-/// The arguments bring their own words about themselves; the noun keeps its.
+/// Adds `--nodes`. `augment_args` overwrites the noun's description, so this restores it.
 fn with_nodes(noun: Command) -> Command {
     let about = noun.get_about().cloned().unwrap_or_default();
     NodesArgs::augment_args(noun).about(about).long_about(None)
 }
 
-/// Does what the arguments say.
+/// Parses the arguments, runs the command and prints its error, if any.
 pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let parsed = command().try_get_matches_from(arguments);
+    let parsed = crate::args::guesses::parse(command(), arguments.into_iter().collect());
     let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
         Ok(parsed) => parsed,
-        Err(mut parse_error) => {
-            crate::args::synonyms::name_verbs(&mut parse_error, &command());
-            // Help and usage go where clap sends them; a closed stream has nobody to tell.
+        Err(parse_error) => {
+            // clap chooses the stream. If that stream is closed, the write error cannot be reported.
             let _ = parse_error.print();
             return if parse_error.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
         }
@@ -224,7 +224,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match &result {
         Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
-        // The command's own error is the one to show.
+        // Ignore a failed renewal, so that only the command's error is shown.
         Err(_) => drop(session.renew().await),
     }
     match result {
@@ -253,7 +253,7 @@ fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     }
 }
 
-/// The words of the verb that was asked for.
+/// The path of the parsed verb, such as `tenant ls`.
 fn verb(matches: &ArgMatches) -> String {
     let mut words = Vec::new();
     let mut at = matches;
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn every_noun_says_what_it_is() {
+    fn every_noun_keeps_its_own_description() {
         let root = command();
         let about = |noun: &Command| noun.get_about().unwrap().to_string();
         let help = root.get_subcommands().map(about).collect::<Vec<_>>().join("\n");
@@ -352,396 +352,15 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_is_there_and_has_an_example() {
-        let mut verbs = Vec::new();
+    fn every_verb_has_a_description_and_an_example() {
         walk(&command(), "reeve", &mut |path, verb| {
             if !verb.is_subcommand_required_set() {
                 let help = verb.clone().render_long_help().to_string();
                 assert!(help.contains("Examples:\n  reeve "), "{path} has no example");
                 assert!(verb.get_about().is_some(), "{path} does not say what it does");
-                verbs.push(path.trim_start_matches("reeve ").to_owned());
             }
         });
-        let expected = [
-            "status",
-            "tenant create",
-            "tenant apply",
-            "tenant ls",
-            "tenant get",
-            "tenant status",
-            "tenant activity",
-            "tenant errors",
-            "tenant set",
-            "tenant allowlist",
-            "tenant migrate",
-            "tenant pin",
-            "tenant unpin",
-            "tenant set-channel",
-            "tenant suspend",
-            "tenant resume",
-            "tenant delete",
-            "tenant undelete",
-            "tenant erase",
-            "tenant erasure",
-            "tenant move",
-            "tenant switch",
-            "tenant move-back",
-            "tenant hold",
-            "tenant unhold",
-            "tenant export",
-            "tenant import",
-            "tenant copies",
-            "tenant expire",
-            "tenant go-live",
-            "schema push",
-            "schema ls",
-            "schema show",
-            "schema status",
-            "schema drift",
-            "schema delete",
-            "rollout start",
-            "rollout exec",
-            "rollout ls",
-            "rollout status",
-            "rollout pause",
-            "rollout resume",
-            "rollout abort",
-            "rollout rollback",
-            "backup create",
-            "backup ls",
-            "backup show",
-            "backup verify",
-            "backup rm",
-            "backup extract",
-            "backup restore-server",
-            "backup policy",
-            "backup store add",
-            "backup store ls",
-            "backup store rm",
-            "restore",
-            "restore undo",
-            "restore discard",
-            "mask init",
-            "mask check",
-            "cdc create",
-            "cdc ls",
-            "cdc status",
-            "cdc set",
-            "cdc pause",
-            "cdc resume",
-            "cdc resnapshot",
-            "cdc rm",
-            "top",
-            "rebalance",
-            "resolve",
-            "psql",
-            "url",
-            "query",
-            "db-login ls",
-            "db-login revoke",
-            "service-file",
-            "pgbouncer-ini",
-            "pool",
-            "op ls",
-            "op get",
-            "op watch",
-            "op wait",
-            "op cancel",
-            "op retry",
-            "op limits",
-            "group ls",
-            "group get",
-            "group fence",
-            "group unfence",
-            "group config get",
-            "group config set",
-            "group config unset",
-            "group restart",
-            "group switchover",
-            "group failover",
-            "group pause",
-            "group resume",
-            "group history",
-            "group durability",
-            "group lease",
-            "group remove-member",
-            "group reinit",
-            "group dismiss-wal",
-            "group set-member",
-            "group maintenance",
-            "group slow-statements",
-            "group cordon",
-            "group uncordon",
-            "group offline",
-            "group upgrade",
-            "group drain",
-            "group recover",
-            "group progress",
-            "group cancel",
-            "region ls",
-            "region create",
-            "isolation report",
-            "isolation scan",
-            "isolation test",
-            "integrity status",
-            "integrity check",
-            "maintain vacuum",
-            "maintain analyze",
-            "maintain reindex",
-            "maintain check",
-            "maintain ls",
-            "maintain status",
-            "maintain cancel",
-            "maintain retry",
-            "encryption status",
-            "encryption attest",
-            "encryption require",
-            "encryption waive",
-            "compliance report",
-            "ca status",
-            "ca bundle",
-            "ca sync",
-            "ca renew",
-            "ca rotate start",
-            "ca rotate switch",
-            "ca rotate finish",
-            "ca rotate revert",
-            "alert ls",
-            "alert get",
-            "alert ack",
-            "alert test",
-            "webhook add",
-            "webhook ls",
-            "webhook set",
-            "webhook rm",
-            "webhook test",
-            "webhook replay",
-            "allowed-host add",
-            "allowed-host ls",
-            "allowed-host rm",
-            "secret rotate",
-            "secret age",
-            "key ls",
-            "key rotate",
-            "key retire",
-            "key schedule",
-            "key cancel",
-            "key provider",
-            "key recovery",
-            "key check",
-            "key export",
-            "principal ls",
-            "principal edit",
-            "principal revoke",
-            "principal reinstate",
-            "policy apply",
-            "policy ls",
-            "policy rm",
-            "policy check",
-            "approval ls",
-            "approval approve",
-            "approval reject",
-            "whoami",
-            "login",
-            "logout",
-            "console",
-            "session ls",
-            "session end",
-            "token create",
-            "token ls",
-            "token revoke",
-            "enrollment-token create",
-            "enrollment-token ls",
-            "enrollment-token revoke",
-            "cluster init",
-            "cluster status",
-            "cluster members",
-            "cluster check",
-            "cluster add-node",
-            "cluster remove-node",
-            "cluster transfer-leader",
-            "cluster join-token",
-            "cluster enroll",
-            "cluster snapshot save",
-            "cluster snapshot verify",
-            "cluster snapshot restore",
-            "cluster recover",
-            "host invite node",
-            "host invite agent",
-            "host join",
-            "audit search",
-            "audit tail",
-            "audit export",
-            "audit verify",
-            "audit status",
-            "audit key",
-            "audit checkpoint",
-            "audit save-checkpoint",
-            "audit set",
-            "debug bundle",
-            "bench resolve",
-            "bench write",
-            "bench watch",
-            "bench onboard",
-            "bench connect",
-            "bench empty",
-            "context ls",
-            "context get",
-            "context use",
-            "context refresh",
-            "dev",
-            "demo",
-            "doctor",
-            "explain",
-            "completion",
-            "man",
-            "version",
-        ];
-        assert_eq!(verbs, expected);
         command().debug_assert();
-    }
-
-    /// Verbs that change nothing which the registry has, or that cannot be tried, and why.
-    const NOT_TRIED: [(&str, &[&str]); 6] = [
-        (
-            "only look",
-            &[
-                "status",
-                "tenant ls",
-                "tenant get",
-                "tenant status",
-                "tenant erasure",
-                "tenant copies",
-                "mask init",
-                "mask check",
-                "webhook ls",
-                "allowed-host ls",
-                "query",
-                "tenant errors",
-                "db-login ls",
-                "schema ls",
-                "cdc ls",
-                "cdc status",
-                "schema show",
-                "schema status",
-                "schema drift",
-                "rollout ls",
-                "rollout status",
-                "backup ls",
-                "backup show",
-                "backup extract",
-                "backup store ls",
-                "top",
-                "resolve",
-                "op ls",
-                "op get",
-                "op watch",
-                "op wait",
-                "group ls",
-                "group get",
-                "group config get",
-                "group history",
-                "group progress",
-                "region ls",
-                "isolation report",
-                "integrity status",
-                "integrity check",
-                "maintain ls",
-                "maintain status",
-                "encryption status",
-                "compliance report",
-                "ca status",
-                "ca bundle",
-                "alert ls",
-                "alert get",
-                "secret age",
-                "key ls",
-                "key check",
-                "key export",
-                "principal ls",
-                "policy ls",
-                "policy check",
-                "approval ls",
-                "whoami",
-                "session ls",
-                "token ls",
-                "enrollment-token ls",
-                "cluster status",
-                "cluster members",
-                "cluster check",
-                "cluster snapshot save",
-                "cluster snapshot verify",
-                "audit search",
-                "audit tail",
-                "audit export",
-                "audit verify",
-                "audit status",
-                "audit key",
-                "audit save-checkpoint",
-                "debug bundle",
-                "context ls",
-                "context get",
-                "doctor",
-                "explain",
-                "version",
-            ],
-        ),
-        (
-            "change files of this machine, and ask no registry to change",
-            &[
-                "cluster init",
-                "cluster snapshot restore",
-                "cluster recover",
-                "backup restore-server",
-                "ca sync",
-                "context use",
-                "context refresh",
-                "completion",
-                "man",
-            ],
-        ),
-        (
-            "write what the registry gives them: passwords, of which they are holders from then on",
-            &["psql", "url", "service-file", "pgbouncer-ini", "pool"],
-        ),
-        (
-            "start or end the caller's own access; `cluster join-token` has a dry run",
-            &["cluster enroll", "host join", "login", "logout", "console"],
-        ),
-        ("scan and look; `isolation scan` can be tried", &["isolation test"]),
-        (
-            "are there to do it",
-            &[
-                "bench resolve",
-                "bench write",
-                "bench watch",
-                "bench onboard",
-                "bench connect",
-                "bench empty",
-                "dev",
-                "demo",
-            ],
-        ),
-    ];
-
-    #[test]
-    fn every_verb_that_changes_something_can_be_tried() {
-        let mut all = Vec::new();
-        walk(&command(), "", &mut |path, verb| {
-            let can_be = verb.get_arguments().any(|argument| argument.get_long() == Some("dry-run"));
-            if !verb.is_subcommand_required_set() {
-                all.push((path.trim_start().to_owned(), can_be));
-            }
-        });
-        let is_listed = |verb: &str| NOT_TRIED.iter().any(|(_, verbs)| verbs.contains(&verb));
-        for (verb, can_be) in &all {
-            assert_ne!(*can_be, is_listed(verb), "{verb} has --dry-run, or a reason why not");
-        }
-        for (why, verbs) in NOT_TRIED {
-            for verb in verbs {
-                assert!(all.iter().any(|(known, _)| known == verb), "{verb} ({why}) is no verb");
-            }
-        }
     }
 
     #[test]
@@ -777,12 +396,14 @@ mod tests {
     }
 
     #[test]
-    fn a_synonym_has_the_formats_and_options_of_its_verb() {
+    fn an_alias_has_the_formats_and_options_of_its_verb() {
         for (typed, meant) in [
             ("tenant list -o name", "tenant ls -o name"),
             ("tenant show hue -o env", "tenant get hue -o env"),
             ("tenant rm hue --reason gone", "tenant delete hue --reason gone"),
             ("backup store remove vn", "backup store rm vn"),
+            ("top --sort query-time", "top --sort load"),
+            ("tenant ls --sort query-time", "tenant ls --sort load"),
         ] {
             let parsed = |words| format!("{:?}", parse(&format!("reeve {words}")).unwrap());
             assert_eq!(parsed(typed), parsed(meant));
@@ -800,7 +421,7 @@ mod tests {
         }
         assert!(
             parse("reeve cluster join-token --role agent --name vn-1").is_err(),
-            "an agent stands somewhere"
+            "an agent needs a region"
         );
         assert!(parse("reeve cluster join-token --role node").is_ok());
         assert!(
@@ -828,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_choices_may_have_capitals_and_lists_spaces() {
+    fn case_in_names_and_spaces_in_lists_are_ignored() {
         for (typed, meant) in [
             ("tenant ls --region VN --state Active -o JSON", "tenant ls --region vn --state active -o json"),
             (
@@ -847,17 +468,17 @@ mod tests {
     }
 
     #[test]
-    fn names_are_for_what_lists_and_nothing_is_changed_before_that_is_said() {
+    fn only_list_commands_accept_the_name_format() {
         for verb in ["tenant ls", "isolation report", "cluster members"] {
             assert!(parse(&format!("reeve {verb} -o name")).is_ok(), "{verb}");
         }
         let refused = parse("reeve cluster remove-node 3 -o name").unwrap_err().to_string();
         assert!(refused.contains("it is supported by") && refused.contains("cluster members"), "{refused}");
-        assert!(parse("reeve cluster status --every 5s").is_err(), "every is for --watch");
+        assert!(parse("reeve cluster status --every 5s").is_err(), "--every requires --watch");
     }
 
     #[tokio::test]
-    async fn without_an_identity_nobody_waits() {
+    async fn waiting_without_an_identity_fails_at_once() {
         for verb in ["op wait", "op watch"] {
             let words = format!("reeve {verb} op_1 --nodes n1:7400 --ca /none --cert /none --key /none");
             let code = run(words.split(' ').map(OsString::from)).await;
@@ -866,7 +487,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn words_that_are_no_command_are_a_usage_error() {
+    async fn an_unknown_command_is_a_usage_error() {
         let code = run(["reeve", "tenant", "destroy"].map(OsString::from)).await;
         assert_eq!(code, ExitCode::from(2));
         assert_eq!(run(["reeve", "version", "-q"].map(OsString::from)).await, ExitCode::from(0));

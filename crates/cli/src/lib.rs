@@ -9,7 +9,7 @@
 //!                      ├─► wait       follows an operation until it ends
 //!                      └─► output     tables, JSON, YAML and shell variables
 //! ```
-//! Shared modules import no command.
+//! Shared modules import no command. `verbs` has one row for each verb, with its formats and aliases.
 //!
 //! Results go to standard output; messages, progress and errors to standard error.
 
@@ -34,4 +34,5 @@ pub mod program;
 mod reference;
 mod session;
 mod transfer;
+mod verbs;
 mod wait;

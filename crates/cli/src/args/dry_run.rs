@@ -10,7 +10,7 @@ use crate::output::{Page, Show};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
-/// Whether a verb that changes something only tries to.
+/// The `--dry-run` flag.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct DryRunArgs {
     /// Validate the command and show what it would do, without changing anything
@@ -18,7 +18,7 @@ pub struct DryRunArgs {
     pub dry_run: bool,
 }
 
-/// What would come of a change. Each form says that nothing has.
+/// The result of a dry run. Every output format marks it as one.
 #[derive(Serialize)]
 struct DryRunResult<T> {
     dry_run: bool,
@@ -37,7 +37,7 @@ impl<T: Serialize> Show for DryRunResult<T> {
 }
 
 impl DryRunArgs {
-    /// Shows what a change has made. If it was only tried, `would` says what it would have done.
+    /// Prints the result of a change. In a dry run, `would` describes what the change would have done.
     pub fn print(
         self,
         session: &Session,
@@ -50,7 +50,7 @@ impl DryRunArgs {
         }
     }
 
-    /// Answers a verb that begins an operation: as `wait::answer` does, or with the steps that it would have.
+    /// Passes a started operation to `wait::answer`. In a dry run, prints the planned steps instead.
     pub async fn answer(
         self,
         session: &Session,
@@ -77,7 +77,7 @@ pub async fn finish(
     trial.answer(session, would, operation, wait, ExpectedOutcome::Done).await
 }
 
-/// Shows what would be, where the sentence says all that people need.
+/// Prints a dry run's result. The table format shows only the sentence `would`.
 pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<(), Failure> {
     show(session, would, Page::default(), result)
 }
@@ -86,7 +86,7 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
     session.print(&DryRunResult { dry_run: true, would, result, page })
 }
 
-/// An operation that was not begun: it has no id yet that anybody could ask for.
+/// A dry run's operation, without its id and creation time, because it was never stored.
 pub fn unborn(operation: v1::Operation) -> Operation {
     Operation::from(v1::Operation { id: String::new(), create_time: None, ..operation })
 }
@@ -99,7 +99,7 @@ mod tests {
     use crate::output::env::env;
 
     #[test]
-    fn every_form_says_that_nothing_was_changed() {
+    fn every_format_marks_a_dry_run() {
         let region = Region { name: "eu".into(), display_name: "Europe".into() };
         let would = DryRunResult {
             dry_run: true,

@@ -30,7 +30,7 @@ const LOWER_CASE: [&str; 20] = [
     "backup",
     "store",
 ];
-/// Commands whose `name` is such an argument. Elsewhere it names a context, where case matters.
+/// Commands whose `name` argument is lower case too. In other commands, `name` is a context, which is case-sensitive.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
@@ -117,7 +117,7 @@ pub fn name_in(failure: &mut Failure, root: &Command, matches: &ArgMatches) {
     if names.is_empty() {
         return;
     }
-    // Keep which setting it was.
+    // Keep the setting's name in the message.
     let names = match path.split_once("settings.") {
         Some((_, setting)) => format!("{names} {setting}"),
         None => names,

@@ -38,7 +38,7 @@ pub struct SwitchArgs {
 }
 
 impl SwitchArgs {
-    /// Whether none of the flags asks for anything.
+    /// Whether every flag has its default value.
     pub fn is_default(self) -> bool {
         self == SwitchArgs::default()
     }

@@ -2,69 +2,32 @@
 
 use clap::{Arg, ArgMatches, Command};
 
-const ID: &str = "reason";
-const VERBS: &[&str] = &[
-    "backup policy",
-    "backup rm",
-    "backup store add",
-    "backup store rm",
-    "cdc create",
-    "cdc resnapshot",
-    "cdc rm",
-    "cdc set",
-    "cluster remove-node",
-    "cluster snapshot save",
-    "group drain",
-    "group recover",
-    "group upgrade",
-    "maintain reindex",
-    "maintain vacuum",
-    "mask check",
-    "mask init",
-    "principal edit",
-    "rebalance",
-    "restore",
-    "restore discard",
-    "restore undo",
-    "rollout exec",
-    "rollout resume",
-    "rollout rollback",
-    "rollout start",
-    "schema delete",
-    "schema push",
-    "tenant apply",
-    "tenant delete",
-    "tenant erase",
-    "tenant expire",
-    "tenant export",
-    "tenant go-live",
-    "tenant migrate",
-    "tenant move",
-    "tenant move-back",
-    "tenant set",
-    "tenant set-channel",
-    "tenant switch",
-    "tenant undelete",
-];
+use crate::verbs;
 
-/// Adds the flag to those commands. `path` is the words that lead to `command`.
+const ID: &str = "reason";
+
+/// Adds the flag to the verbs that `verbs::VERBS` marks. `path` is the words that lead to `command`.
 pub fn add(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());
         add(verb, path.trim_start())
     });
-    if !VERBS.contains(&path) {
+    if !needs_reason(path) {
         return command;
     }
     let help = "The reason, in one line, for the audit log and for approvers";
     command.arg(Arg::new(ID).long(ID).value_name("TEXT").help(help).help_heading(None))
 }
 
-/// The reason that one of those commands was given.
+/// The value of the flag, if `add` gave it to this verb.
 pub fn given(verb: &str, matches: &ArgMatches) -> Option<String> {
     let levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
-    let last = levels.last().filter(|_| VERBS.contains(&verb))?;
+    let last = levels.last().filter(|_| needs_reason(verb))?;
     last.get_one(ID).cloned()
+}
+
+fn needs_reason(path: &str) -> bool {
+    verbs::find(path).is_some_and(|verb| verb.needs_reason)
 }
 
 #[cfg(test)]
@@ -74,14 +37,12 @@ mod tests {
 
     #[test]
     fn every_command_that_asks_for_confirmation_takes_a_reason() {
-        let (mut listed, mut lacking) = (0, Vec::new());
+        let mut lacking = Vec::new();
         walk(&command(), "", &mut |path, verb| {
             let has = |flag| verb.get_arguments().any(|arg| arg.get_long() == Some(flag));
-            listed += usize::from(VERBS.contains(&path.trim_start()));
             lacking.extend((has("confirm") && !has(ID)).then(|| path.to_owned()));
         });
-        assert_eq!(listed, VERBS.len());
-        // It runs without a registry.
+        // `cluster recover` runs without a registry, so there is no audit log for a reason.
         assert_eq!(lacking, [" cluster recover"]);
     }
 }

@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use reeve_client::v1::{self, operation, turn};
 
-/// Which of those that wait goes first.
+/// An operation's priority in the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Priority {
     Urgent,
@@ -12,7 +12,7 @@ pub enum Priority {
     Background,
 }
 
-/// Before or behind others; for what nobody else can hold.
+/// `--priority` alone, for operations that cannot conflict with another one.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PriorityArgs {
     /// Its priority in the queue when the server or region is at its limit of concurrent operations
@@ -20,7 +20,7 @@ pub struct PriorityArgs {
     priority: Priority,
 }
 
-/// The same, and what happens when another operation holds the tenant.
+/// `--priority` and `--queue`, for operations that lock a tenant.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct SchedulingArgs {
     /// If another operation is running on the tenant, wait for it instead of failing
@@ -37,12 +37,12 @@ impl PriorityArgs {
 }
 
 impl SchedulingArgs {
-    /// Waits for the tenant, at a person's priority.
+    /// The same as `--queue` with normal priority.
     pub fn queued() -> SchedulingArgs {
         SchedulingArgs { queue: true, order: PriorityArgs { priority: Priority::Normal } }
     }
 
-    /// Nothing when nothing was said: a registry that knows no turns is asked as ever.
+    /// `None` without flags, so that the request is the same as an earlier release's.
     pub fn wire(self) -> Option<v1::Turn> {
         let priority = match self.order.priority {
             Priority::Urgent => operation::Priority::Urgent,

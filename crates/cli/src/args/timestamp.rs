@@ -160,7 +160,7 @@ fn to_rfc9557(text: &str) -> String {
             [] | [b'Z'] => "Z".to_owned(),
             [b'[', ..] => word.to_owned(),
             _ if word.contains('/') => format!("[{word}]"),
-            // The database has zones named like some abbreviations, such as EST, that people use in summer too.
+            // Refuse abbreviations. The tz database has a fixed-offset zone EST, but people also write EST in summer.
             _ => "[unknown]".to_owned(),
         };
     }

@@ -31,7 +31,6 @@ enum Verb {
     Ls,
     /// Change a webhook's URL, event types or credentials, or rotate its secret; it keeps its position
     #[command(
-        alias = "edit",
         after_help = "Examples:\n  reeve webhook set billing --url https://billing.example.com/v2/reeve\n  reeve webhook set billing --client-cert reeve.crt --client-key reeve.key\n  reeve webhook set billing --rotate-secret --overlap 2h"
     )]
     Set(Set),

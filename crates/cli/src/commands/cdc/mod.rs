@@ -43,7 +43,6 @@ enum Verb {
         /// The stream's id, or a tenant that has one stream
         stream: String,
     },
-    #[command(alias = "edit")]
     Set(Box<set::Set>),
     /// Stop sending, and keep the changes for later
     #[command(

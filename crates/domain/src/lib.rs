@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! Entry ──► apply ──► State ──► events (watch), record (audit log), retired (archive)
-//! State + heartbeats + stamp ──► plan::* ──► decisions (what to propose, or why to wait)
+//! State + heartbeats + stamp ──► planners ──► decisions (what to propose, or why to wait)
 //! ```
 //! This crate has no clock, randomness, sockets, files or async. Time and new ids arrive inside the entry.
+//!
+//! Each module below is one subject. `tests/architecture` lists which subjects each may use.
 
 pub mod access;
 pub mod audit;

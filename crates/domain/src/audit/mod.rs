@@ -1,22 +1,23 @@
-//! The audit log: one record per change, written by the same command and chained by hash.
+//! The audit logs: the registry's own, and the store that keeps PostgreSQL's audit records.
+//!
+//! The registry's log has one record per change, written by the same command and chained by hash. Others add a record with
+//! [`append`] and check a chain with [`Verifier`]. Nothing here changes or removes a record.
 //!
 //! ```text
 //! leaf  = SHA-256(0x00 | canonical bytes)
-//! chain = SHA-256(0x02 | previous chain | leaf)          one chain per shard: "fleet", and each tenant
+//! chain = SHA-256(0x02 | previous chain | leaf)          one chain for "fleet", and one for each tenant
 //! ```
-//! There is deliberately no way to change or remove a record.
+//!
+//! `store` describes where PostgreSQL's records are kept, and searches both logs. `checkpoint` schedules the signed
+//! checkpoints of both.
 
 mod canonical;
 mod chain;
 pub mod checkpoint;
-mod object_hash;
 mod record;
 pub mod store;
-mod summary;
 
 pub use canonical::decode;
 pub(crate) use canonical::with_lengths;
 pub use chain::{ChainBreak, Verifier};
-pub(crate) use object_hash::object;
 pub use record::{Head, Record, RecordFields, Seed, append};
-pub(crate) use summary::summarize;

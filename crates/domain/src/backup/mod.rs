@@ -1,6 +1,9 @@
 //! The catalog of tenants' backups, and the operations that take, verify, expire and restore them.
 //!
 //! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
+//!
+//! Every order is a variant of [`Command`]. Other subjects find a region's `store`, a tenant's `policy` and a group's
+//! `wal_archive` here, and look up a tenant that no longer exists in `deleted`.
 
 mod command;
 pub mod deleted;

@@ -207,9 +207,20 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     });
     let mut behind: Vec<Behind> = principals.chain(tokens).collect();
     if rotation.stage == Stage::Trusting {
-        behind.extend(enrollment::without_other_root(state, rotation));
+        behind.extend(without_other_root(state, rotation));
     }
     behind
+}
+
+/// The enrollment tokens that would stop working if a CA rotation switched to its other root.
+fn without_other_root(state: &State, rotation: &Rotation) -> Vec<Behind> {
+    let tokens = state.identities.enrollment_tokens.iter();
+    let outdated = tokens.filter(|(_, token)| !token.pins(&rotation.other.root_pem));
+    let behind = outdated.filter_map(|(id, token)| {
+        let role = state.principals.get(&token.principal)?.role;
+        Some(Behind::EnrollmentToken { id: id.clone(), role })
+    });
+    behind.collect()
 }
 
 pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {

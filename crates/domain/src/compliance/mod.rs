@@ -1,6 +1,8 @@
 //! The compliance report: what Reeve can show an auditor about the fleet and about each tenant.
 //!
 //! A check passes only on evidence. Where the evidence is missing or old, it is "not checked".
+//!
+//! This module reads every other subject, and no subject reads it.
 
 pub mod data_access;
 mod fleet;

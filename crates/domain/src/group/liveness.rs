@@ -1,4 +1,4 @@
-//! Planners for the leader's controllers: pure functions of State, agent heartbeats and time.
+//! The agents' last heartbeats, which the leader keeps in memory and passes to the planners.
 
 use std::collections::BTreeMap;
 

@@ -1,16 +1,19 @@
 //! Regions, and groups of PostgreSQL instances that host tenants' databases.
+//!
+//! Other subjects choose a group with [`place`] and [`check_fits`], ask `external::features` what works on it, and ask
+//! `liveness` whether its agents send heartbeats. Failover is in `replication`.
 
 pub mod admission;
 pub mod config;
-pub mod cordon;
+pub(crate) mod cordon;
 pub mod encryption;
 pub mod external;
 pub mod integrity;
 pub mod liveness;
 pub mod offline;
-pub mod opening;
 mod placement;
 pub mod policy;
+pub mod primary_opening;
 pub mod replication;
 pub mod silence;
 pub mod updates;
@@ -325,7 +328,7 @@ pub fn fence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
 pub fn unfence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     let change = edit(state, name, |group| std::mem::replace(&mut group.fenced, false))?;
     if change.happened {
-        opening::await_group(state, name);
+        primary_opening::await_group(state, name);
     }
     Ok(change)
 }

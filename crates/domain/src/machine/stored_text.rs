@@ -60,7 +60,7 @@ pub fn finding_subject(stored: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Refusal;
+    use crate::machine::refusal::Refusal;
 
     #[test]
     fn stored_phrases_are_reworded_and_other_text_is_kept() {

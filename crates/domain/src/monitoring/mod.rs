@@ -1,4 +1,10 @@
-//! What is wrong, and how busy the fleet is: alerts, health and the history of load.
+//! What is wrong, and how busy the fleet is: alerts, tenants' health and the history of load.
+//!
+//! `alert_rules` decides which alerts should be open, and `alert` keeps them in State. `redact` removes tenants' values
+//! from the statements and messages that operators are shown.
+//!
+//! This module reads the other subjects. Only `compliance` reads it, except that `machine` stores `alert`'s data and
+//! applies its commands.
 
 pub mod alert;
 pub mod alert_rules;

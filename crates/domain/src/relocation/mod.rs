@@ -1,12 +1,15 @@
 //! Takes tenants to other groups: moves of one tenant, and drains, upgrades and recoveries of a whole group.
 //!
 //! The data travels through a backup store, and the commands are variants of [`crate::backup::Command`].
+//!
+//! Other subjects ask `move_tenant::involves` whether a tenant is moving from or to a group, and
+//! `online::other_operations` what may happen to a tenant during an online move.
 
 pub mod evacuation;
 pub mod move_back;
 pub mod move_tenant;
 pub mod online;
 pub mod rebalance;
-pub mod trial;
+pub(crate) mod trial;
 pub mod upgrade;
 pub mod whole_server;

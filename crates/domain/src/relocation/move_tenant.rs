@@ -1,4 +1,4 @@
-//! The operation that moves a tenant to another group. These are the steps of an offline move; [`online`] has the others.
+//! The operation that moves a tenant to another group. These are the steps of an offline move; `online` has the others.
 //!
 //! ```text
 //! target: roles, an empty database, HBA rules                load ─► swap ─► checks ─┐
@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::online::switch::{self, Closed};
-use super::online::{self, Online, Options, loadable, plan, supervise};
+use super::online::{Online, Options, loadable, plan, supervise};
 use crate::backup::restore::{differences, window};
 use crate::backup::take::Take;
 use crate::backup::{self, BackupRef, KeptDatabase, policy};
@@ -324,7 +324,7 @@ impl Workflow for Move {
         result: Option<StepResult>,
     ) -> Result<(), Refusal> {
         let tenant = &operation.tenant;
-        let result = match online::is_online_move(operation) {
+        let result = match operation.is_online_move() {
             true => self.online_step_done(state, at, operation, result).map(|()| None)?,
             false => result,
         };
@@ -344,7 +344,7 @@ impl Workflow for Move {
             };
             backup::edit(state, tenant, |catalog| catalog.kept.push(kept));
             Ok(())
-        } else if online::is_online_move(operation) {
+        } else if operation.is_online_move() {
             Ok(())
         } else {
             self.take.step_done(state, at, operation, result)

@@ -1,11 +1,14 @@
 //! Schema channels that were pushed to the registry: their lists of migrations, and the chunks that hold the files.
 //!
 //! The state machine never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
+//!
+//! `migration` takes tenants from one version of a channel to another. Other subjects read a [`Channel`] to see what it
+//! requires of a group, and name its versions with `migration::version_names`.
 
 mod amend;
 mod chunk;
 pub mod code_migrations;
-pub(crate) mod delete;
+mod delete;
 mod earlier_versions;
 pub mod migration;
 pub mod options;

@@ -1,9 +1,12 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
+//!
+//! Other subjects read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as its
+//! passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
 
 pub mod allowlist;
 pub mod counts;
 pub mod credential;
-pub mod data_copies;
+mod data_copies;
 pub mod database_settings;
 pub mod erasure;
 pub mod isolation;
@@ -27,7 +30,7 @@ use crate::ids::{OperationId, PlacementNumber, Revision, Stamp, TenantId};
 use crate::machine::operation::{self, Kind, NewOperation, SchedulingOptions};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::online::neighbours;
+use crate::relocation::online::other_operations;
 use crate::secret::Sealed;
 use crate::tenant::credential::{Credential, Slot};
 use crate::tenant::readiness::Unready;
@@ -465,7 +468,7 @@ fn checked_claims(state: &State, tenant: &Tenant, wanted: Vec<Claim>) -> Result<
 
 /// Stops resolving an active tenant.
 pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
-    let is_begun = operation::is_begun(state, id) && !neighbours::allows_suspension(state, id);
+    let is_begun = operation::is_begun(state, id) && !other_operations::allows_suspension(state, id);
     state.edit_tenant(id, at, |tenant| {
         tenant.check_etag(etag)?;
         tenant.check_free(is_begun)?;
@@ -488,7 +491,7 @@ pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result
         finding: finding.id.clone(),
         what: format!("{}: {}", finding.rule, finding.subject),
     });
-    let is_begun = operation::is_begun(state, id) && !neighbours::allows_suspension(state, id);
+    let is_begun = operation::is_begun(state, id) && !other_operations::allows_suspension(state, id);
     let change = state.edit_tenant(id, at, |tenant| {
         tenant.check_etag(etag)?;
         tenant.check_free(is_begun)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::group::external::ProviderCa;
-use crate::group::{Endpoint, Group, Member, MemberStatus, opening};
+use crate::group::{Endpoint, Group, Member, MemberStatus, primary_opening};
 use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -179,7 +179,7 @@ fn server_epoch(state: &State, group: &Group) -> Epoch {
 }
 
 fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Replicas>> {
-    let is_awaited = opening::is_awaited(state, group, tenant);
+    let is_awaited = primary_opening::is_awaited(state, group, tenant);
     if group.fenced || lacks_ca(state, group) {
         return None;
     }
@@ -213,7 +213,7 @@ fn lacks_ca(state: &State, group: &Group) -> bool {
 
 fn write_endpoints(state: &State, group: &Group, tenant: &TenantId) -> Arc<[Endpoint]> {
     let is_closed = group.fenced || !state.has_primary(&group.name) || lacks_ca(state, group);
-    if is_closed || opening::is_awaited(state, group, tenant) {
+    if is_closed || primary_opening::is_awaited(state, group, tenant) {
         return Arc::default();
     }
     group
@@ -254,7 +254,7 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
         lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
     } else if lacks_ca(state, group) {
         lines.push(format!("NO CA: agent {} has yet to report the provider's CA", group.primary));
-    } else if opening::is_awaited(state, group, id) {
+    } else if primary_opening::is_awaited(state, group, id) {
         lines.push(format!("NOT ADMITTED: agent {} has yet to confirm the tenant's logins", group.primary));
     }
     let is_held = switch::is_held(state, id);

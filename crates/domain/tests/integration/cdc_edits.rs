@@ -10,7 +10,7 @@ use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::edit::{self, Edit, Edits};
 use reeve_domain::stream::cdc::report::{self, News, Observations, Observed};
 use reeve_domain::stream::cdc::status::{self, Phase};
-use reeve_domain::stream::cdc::{self, Order, Spec, ended};
+use reeve_domain::stream::cdc::{self, Order, Spec, last_event};
 use reeve_domain::{Command, Stamp};
 
 use crate::backups::erase;
@@ -276,12 +276,12 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
     };
     let ordered = |world: &TestCluster, after_ms: u64| {
         let group = &world.state.groups[&name("vn-1")];
-        ended::ordered(&world.state, group, Stamp(world.now + after_ms)).count()
+        last_event::ordered(&world.state, group, Stamp(world.now + after_ms)).count()
     };
     let mut world = deleted();
     let kept = Vec::from_iter(world.state.cdc.ended.iter().map(|(id, one)| (id, one.generation, one.reason)));
-    assert_eq!(kept, [(&id(1), 2, ended::Reason::TenantDeleted)], "the other never ran");
-    assert_eq!((ordered(&world, 0), ordered(&world, ended::KEPT_MS)), (1, 0));
+    assert_eq!(kept, [(&id(1), 2, last_event::Reason::TenantDeleted)], "the other never ran");
+    assert_eq!((ordered(&world, 0), ordered(&world, last_event::KEPT_MS)), (1, 0));
     done(&mut world, allow_loopback(false));
     assert_eq!(ordered(&world, 0), 0);
     assert!(!report(&mut world, &id(1), |seen| (seen.ended, seen.generation) = (true, 1)));
@@ -291,7 +291,7 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
 
     let mut world = deleted();
     assert!(world.say(Command::Cdc(Order::Expire)).record.is_none());
-    world.now += ended::KEPT_MS;
+    world.now += last_event::KEPT_MS;
     done(&mut world, Command::Cdc(Order::Expire));
     assert!(world.state.cdc.is_empty());
 

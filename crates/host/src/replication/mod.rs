@@ -63,7 +63,7 @@ pub fn capabilities() -> Vec<String> {
     let lease = reeve_domain::group::replication::lease::CAPABILITY;
     vec![
         lease.to_owned(),
-        reeve_domain::group::opening::CAPABILITY.to_owned(),
+        reeve_domain::group::primary_opening::CAPABILITY.to_owned(),
         reeve_domain::stream::cdc::CAPABILITY.to_owned(),
         reeve_domain::stream::cdc::EDIT_CAPABILITY.to_owned(),
     ]

@@ -1,4 +1,4 @@
-//! Control loops that run on the leader, each a thin wrapper around a function of `domain::plan`.
+//! Control loops that run on the leader, each a thin wrapper around a planner in `reeve_domain`.
 //!
 //! ```text
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::workspace::{breaches, paths, sources};
+use crate::workspace::{breaches, crate_sources, paths_from_root, sources, top_module};
 
 /// Each top-level module, and the others that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
@@ -11,22 +11,13 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 fn graph(files: &[(String, String)]) -> Graph {
     let mut graph = Graph::new();
     for (file, text) in files {
-        let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
-        let (own, depth) = (module.split('/').next().unwrap(), module.split('/').count());
+        let own = top_module(file);
         if ["lib", "main"].contains(&own) {
             continue;
         }
-        let named = graph.entry(own.to_owned()).or_default();
-        // A module of unit tests is one level deeper than its file.
-        let (code, tests) = text.split_once("\nmod tests {").unwrap_or((text, ""));
-        for (text, depth) in [(code, depth), (tests, depth + 1)] {
-            let root = "super::".repeat(depth);
-            for path in paths(text) {
-                let from_root = path.strip_prefix("crate::").or_else(|| path.strip_prefix(&root));
-                let other = from_root.and_then(|rest| rest.split("::").next());
-                named.extend(other.filter(|other| *other != own).map(str::to_owned));
-            }
-        }
+        let paths = paths_from_root(file, text);
+        let others = paths.iter().filter_map(|path| path.split("::").next()).filter(|other| *other != own);
+        graph.entry(own.to_owned()).or_default().extend(others.map(str::to_owned));
     }
     graph
 }
@@ -78,14 +69,9 @@ fn planted_cycle_is_found() {
 #[test]
 fn agent_crates_have_no_module_cycle() {
     for name in ["database", "host", "agent"] {
-        let folder = format!("crates/{name}/src/");
-        let mut files = sources(&folder);
-        for (file, _) in &mut files {
-            file.drain(..folder.len());
-        }
-        let graph = graph(&files);
-        assert!(graph.values().any(|named| named.len() > 2), "no imports are seen in {folder}");
-        assert_eq!(problems(&graph), Vec::<String>::new(), "in {folder}");
+        let graph = graph(&crate_sources(name));
+        assert!(graph.values().any(|named| named.len() > 2), "no imports are seen in {name}");
+        assert_eq!(problems(&graph), Vec::<String>::new(), "in {name}");
     }
 }
 

@@ -7,5 +7,6 @@ mod compliance;
 mod cycles;
 mod dependencies;
 mod imports;
+mod subjects;
 mod tasks;
 mod workspace;

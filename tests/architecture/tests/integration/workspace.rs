@@ -59,6 +59,16 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
     files(folder, &["rs"])
 }
 
+/// The Rust files of one crate, as (path below its `src`, text).
+pub fn crate_sources(name: &str) -> Vec<(String, String)> {
+    let folder = format!("crates/{name}/src/");
+    let mut files = sources(&folder);
+    for (file, _) in &mut files {
+        file.drain(..folder.len());
+    }
+    files
+}
+
 /// Like `sources`, for the files with one of these extensions.
 pub fn files(folder: &str, extensions: &[&str]) -> Vec<(String, String)> {
     let mut files = Vec::new();
@@ -93,6 +103,27 @@ pub fn paths(text: &str) -> BTreeSet<String> {
         rest = &tree[end..];
     }
     found.extend(words(rest));
+    found
+}
+
+/// The top-level module that a file below `src` belongs to.
+pub fn top_module(file: &str) -> &str {
+    file.split(['/', '.']).next().unwrap()
+}
+
+/// The paths in a file below `src` that reach the crate's root by `crate::` or by enough `super::`, without that prefix.
+pub fn paths_from_root(file: &str, text: &str) -> BTreeSet<String> {
+    let depth = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').count();
+    // A module of unit tests is one level deeper than its file.
+    let (code, tests) = text.split_once("\nmod tests {").unwrap_or((text, ""));
+    let mut found = BTreeSet::new();
+    for (text, depth) in [(code, depth), (tests, depth + 1)] {
+        let root = "super::".repeat(depth);
+        for path in paths(text) {
+            found
+                .extend(path.strip_prefix("crate::").or_else(|| path.strip_prefix(&root)).map(str::to_owned));
+        }
+    }
     found
 }
 

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::principal;
 use crate::access::role::{Role, Scope};
-use crate::cluster::ca;
 use crate::digest::{self, Hash};
 use crate::ids::{Stamp, TenantId, TokenId};
 use crate::machine::refusal::Refusal;
@@ -99,17 +98,6 @@ impl Enroll {
 
 pub fn root_hash(root_pem: &str) -> Hash {
     digest::of_bytes(&[root_pem.trim().as_bytes()])
-}
-
-/// The tokens that would stop working if a CA rotation switched to its other root.
-pub(crate) fn without_other_root(state: &State, rotation: &ca::Rotation) -> Vec<ca::Behind> {
-    let tokens = state.identities.enrollment_tokens.iter();
-    let outdated = tokens.filter(|(_, token)| !token.pins(&rotation.other.root_pem));
-    let behind = outdated.filter_map(|(id, token)| {
-        let role = state.principals.get(&token.principal)?.role;
-        Some(ca::Behind::EnrollmentToken { id: id.clone(), role })
-    });
-    behind.collect()
 }
 
 /// Whether replicas can enroll as this principal.

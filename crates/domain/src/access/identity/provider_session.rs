@@ -131,7 +131,8 @@ impl Withdraw {
     }
 
     pub(super) fn summary(&self) -> String {
-        let sessions = crate::audit::summarize(self.sessions.iter().map(ToString::to_string));
+        let sessions =
+            crate::machine::audit_summary::summarize(self.sessions.iter().map(ToString::to_string));
         format!("{}: {sessions}", self.why)
     }
 }

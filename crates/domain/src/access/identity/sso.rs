@@ -7,9 +7,9 @@ use super::provider_session::ProviderSession;
 use super::session::{self, Kind, Limits, Session};
 use crate::access::principal;
 use crate::access::role::{Role, Scope};
-use crate::audit::summarize;
 use crate::digest::{self, Hash};
 use crate::ids::Stamp;
+use crate::machine::audit_summary::summarize;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 

@@ -213,7 +213,7 @@ impl Order {
                     .detail(move || attempt.summary()),
             Order::Heads(heads) =>
                 Description::new(RELEASE_0_2, "audit.heads", Requirement::Pilot, Effect::Plain).detail(move || {
-                    crate::audit::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
+                    crate::machine::audit_summary::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
                 }),
             Order::Break { member, detail } =>
                 Description::new(RELEASE_0_2, "audit.gap", Requirement::Pilot, Effect::Plain)

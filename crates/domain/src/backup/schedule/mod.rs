@@ -12,7 +12,7 @@ use crate::group::liveness::AgentLiveness;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::{self, Goal, Kind, Lock};
 use crate::machine::state::State;
-use crate::relocation::online::neighbours;
+use crate::relocation::online::other_operations;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
@@ -137,7 +137,9 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     };
     for operation in state.open_operations().filter(|o| o.kind.locks_database()) {
         let holder = state.holder(&operation.tenant);
-        if holder.is_some_and(neighbours::shares_database) && !neighbours::runs_beside(operation.kind) {
+        if holder.is_some_and(other_operations::shares_database)
+            && !other_operations::runs_beside(operation.kind)
+        {
             round.moving.insert(operation.tenant.clone());
             continue;
         }
@@ -175,7 +177,7 @@ impl Round<'_> {
         let starts = self.due.len() < ROUND_MAX
             && self.usable.contains_key(group)
             && !(kind == Kind::Backup && self.without_dumps.contains(group))
-            && (neighbours::runs_beside(kind) || !self.moving.contains(tenant))
+            && (other_operations::runs_beside(kind) || !self.moving.contains(tenant))
             && *self.count(group, kind) < limit
             && self.busy.insert(tenant.clone());
         if starts {

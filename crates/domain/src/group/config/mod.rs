@@ -13,10 +13,10 @@ use super::external::features;
 use super::external::features::Feature;
 use super::policy::Maintenance;
 use super::{Group, Member, MemberStatus};
-use crate::audit;
 use crate::cluster::version;
 use crate::group::replication::{LEASE_EXPIRED_MS, Observation, Requester, Role};
 use crate::ids::Revision;
+use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -123,7 +123,7 @@ impl Update {
         let set = self.set.iter().map(|(name, value)| format!("set {name}={value}"));
         let unset = self.unset.iter().map(|name| format!("unset {name}"));
         let parts: Vec<String> = reason.into_iter().chain(set).chain(unset).collect();
-        audit::summarize(parts.into_iter())
+        audit_summary::summarize(parts.into_iter())
     }
 }
 

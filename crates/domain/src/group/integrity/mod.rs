@@ -59,7 +59,7 @@ impl ReportDamage {
         let found = self.found.keys().map(|name| format!("found in {name}"));
         let ended = self.ended.iter().map(|name| format!("ended in {name}"));
         let parts: Vec<String> = found.chain(ended).collect();
-        crate::audit::summarize(parts.into_iter())
+        crate::machine::audit_summary::summarize(parts.into_iter())
     }
 }
 

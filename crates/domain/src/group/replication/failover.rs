@@ -49,7 +49,7 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
         record_as_switchover(state, &name);
     }
     if is_promotion {
-        crate::group::opening::await_group(state, &name);
+        crate::group::primary_opening::await_group(state, &name);
     }
     if state.is_steady(&name) && before != (true, state.group(&name)?.epoch) {
         operation::follow_primary(state, at, &name);

@@ -7,21 +7,21 @@
 //! Each member sends a [`Report`] twice a second and gets its group's [`Replication`] in return. The registry's leader
 //! passes the reports to [`plan`], and commits the [`Transition`] that it returns.
 
+mod after_restore;
 pub mod commands;
 pub mod data_loss;
 mod election;
 pub mod failover;
-mod forgotten;
+mod forgotten_members;
 mod health;
 pub mod lease;
 mod plan;
 mod report;
-mod restored;
 mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use forgotten::{Forgotten, members_to_await};
+pub use forgotten_members::{Forgotten, members_to_await};
 pub use plan::{Blocker, Decision, plan};
 pub use report::{Lsn, Observation, Position, Report, Role, StandbyStatus};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Disk space, load and limits: what agents measure, and what follows from it.
+//! Disk space, connections and load: what agents measure, and what follows from it.
 //!
 //! Measurements stay in the leader's memory. Only a tenant's limits and a group's shortage are in State.
 

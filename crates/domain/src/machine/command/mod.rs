@@ -70,7 +70,7 @@ pub enum Command {
     UnfenceGroup {
         group: Name,
     },
-    ConfirmAdmission(crate::group::opening::Confirm),
+    ConfirmAdmission(crate::group::primary_opening::Confirm),
     ReportStep(Report),
     TimeoutStep(Timeout),
     CancelOperation(Cancel),
@@ -179,7 +179,7 @@ impl Command {
             }
             Command::ResumeTenant { tenant, etag } => {
                 let change = tenant::resume(state, at, &tenant, &etag)?;
-                group::opening::await_tenant(state, &tenant)?;
+                group::primary_opening::await_tenant(state, &tenant)?;
                 Ok((change, Answer::Tenant(tenant)))
             }
             Command::DeleteTenant(order) => {
@@ -190,7 +190,7 @@ impl Command {
             Command::ReportMember(order) => group::report(state, at, order).map(plain),
             Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
             Command::UnfenceGroup { group } => Ok((group::unfence(state, &group)?, Answer::Group(group))),
-            Command::ConfirmAdmission(order) => group::opening::confirm(state, at, order).map(plain),
+            Command::ConfirmAdmission(order) => group::primary_opening::confirm(state, at, order).map(plain),
             Command::UpdateGroupConfig(order) => {
                 let answer = Answer::Group(order.group.clone());
                 Ok((group::config::update(state, order)?, answer))

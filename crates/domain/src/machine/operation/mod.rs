@@ -244,6 +244,11 @@ impl Operation {
         matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
     }
 
+    /// Whether it is an online move. One that is still being planned may yet become offline.
+    pub fn is_online_move(&self) -> bool {
+        self.step(Goal::FollowChanges).is_some()
+    }
+
     /// Its first step with this goal.
     pub fn step(&self, goal: Goal) -> Option<&Step> {
         self.steps.iter().find(|step| step.goal == goal)

@@ -18,7 +18,7 @@ use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::{Goal, Kind, Lock, Operation, Status, executor, report, task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::online::{self, neighbours};
+use crate::relocation::online::{self, other_operations};
 use crate::tenant::credential::rotate;
 use crate::tenant::isolation::scan;
 use crate::tenant::{self, Tenant, allowlist};
@@ -372,7 +372,7 @@ impl<'a> Load<'a> {
     }
 
     fn lock_database(&mut self, operation: &Operation) {
-        if operation.kind.locks_database() && !neighbours::shares_database(operation) {
+        if operation.kind.locks_database() && !other_operations::shares_database(operation) {
             self.databases.insert(operation.tenant.clone(), operation.id.clone());
         }
     }
@@ -391,7 +391,9 @@ impl<'a> Load<'a> {
         if let Some(holder) = state
             .holder(&operation.tenant)
             .filter(|o| o.kind.lock() == Lock::Exclusive && operation.kind.locks_database())
-            .filter(|o| !(neighbours::shares_database(o) && neighbours::runs_beside(operation.kind)))
+            .filter(|o| {
+                !(other_operations::shares_database(o) && other_operations::runs_beside(operation.kind))
+            })
         {
             return Some(ExhaustedLimit::Database(holder.id.clone()));
         }
@@ -465,7 +467,7 @@ fn begin_ready(state: &mut State, at: Stamp) {
 
 /// Its turn has come. From here on nobody is sent to a tenant that is taken out.
 fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
-    neighbours::keep_on_source(state, &mut operation);
+    other_operations::keep_on_source(state, &mut operation);
     executor::assign(state, &mut operation);
     task::begin(state, &mut operation);
     if operation.kind == Kind::Offboard {

@@ -10,7 +10,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::online::{neighbours, supervise, switch};
+use crate::relocation::online::{other_operations, supervise, switch};
 use crate::tenant::credential::rotate;
 use crate::tenant::{self, allowlist};
 use crate::values::Name;
@@ -344,7 +344,7 @@ pub(crate) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
     let before = state.operations.get(&operation.id).cloned();
     state.store_operation(operation);
     if let Some(before) = before {
-        neighbours::changed(state, at, &before);
+        other_operations::changed(state, at, &before);
     }
     if !holds_slot {
         queue::go_on(state, at, &tenant);

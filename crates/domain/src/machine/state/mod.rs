@@ -1,6 +1,6 @@
 //! The registry's replicated state. Cloning it is cheap.
 
-pub(crate) mod packed;
+pub(super) mod packed;
 pub mod pieces;
 
 use std::borrow::Cow;
@@ -162,7 +162,7 @@ pub struct State {
     pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
     /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub openings: OrdMap<Name, crate::group::opening::Opening>,
+    pub openings: OrdMap<Name, crate::group::primary_opening::Opening>,
     /// Access policies and approvals. Left out while unused.
     #[serde(default, skip_serializing_if = "Policies::is_unused")]
     pub policies: Policies,

@@ -1,8 +1,8 @@
 //! Alerts: a controller raises and resolves them, operators acknowledge them, and a webhook receives each state change.
 //!
 //! ```text
-//! State + heartbeats + statistics ─► plan::alerts ─► ReportAlerts ─► State ─► webhook ─► MarkDelivered
-//!                                                                      ▲ operators: AcknowledgeAlert, TestAlert
+//! State + heartbeats + statistics ─► alert_rules ─► ReportAlerts ─► State ─► webhook ─► MarkDelivered
+//!                                                                     ▲ operators: AcknowledgeAlert, TestAlert
 //! ```
 
 mod acknowledge;

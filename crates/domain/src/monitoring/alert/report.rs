@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, id};
-use crate::audit;
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
+use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -58,7 +58,7 @@ impl ReportAlerts {
         });
         let resolved = self.resolved.iter().map(|id| format!("resolved {id}"));
         let parts: Vec<String> = raised.chain(resolved).collect();
-        audit::summarize(parts.into_iter())
+        audit_summary::summarize(parts.into_iter())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds regions without a store, overdue backups, and failed drills and restores, for alerts and for a tenant's health.
+//! The alerts about backups, drills, restores, WAL archives and copies of stores, and their effect on a tenant's health.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Plans which alerts to raise and resolve. An alert whose condition is unknown stays as it is.
+//! Decides which alerts to raise and resolve. An alert whose condition is unknown stays as it is.
 
 pub mod audit_records;
 pub mod backups;

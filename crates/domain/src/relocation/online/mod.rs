@@ -11,9 +11,9 @@
 //! Undo passes the source's steps before it needs the target, so a dead target keeps no source closed.
 
 pub mod loadable;
-pub mod neighbours;
+pub(crate) mod other_operations;
 pub mod plan;
-pub mod supervise;
+pub(crate) mod supervise;
 pub mod switch;
 
 use serde::{Deserialize, Serialize};
@@ -155,11 +155,6 @@ pub fn groups(operation: &Operation) -> Option<(&Name, &Name)> {
         Task::PlanMove(task) => Some((&task.from, &task.to)),
         _ => None,
     }
-}
-
-/// Whether it is an online move. One that is still being planned may yet become offline.
-pub fn is_online_move(operation: &Operation) -> bool {
-    operation.step(Goal::FollowChanges).is_some()
 }
 
 /// Whether its open step keeps a copy current, which may go on for days.

@@ -4,13 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SwitchMode, neighbours};
+use super::SwitchMode;
 use crate::group::MemberStatus;
 use crate::ids::{Epoch, OperationId, Stamp, TenantId};
 use crate::machine::operation::task::Next;
 use crate::machine::operation::{self, Direction, Goal, Operation, Status, StepAssignee, StepState};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::relocation::online::other_operations;
 use crate::values::Name;
 
 /// The reason of a move whose source changed its primary after it was closed. Agents use it for other gaps.
@@ -165,7 +166,7 @@ pub fn waits_for(state: &State, operation: &Operation, now: Stamp) -> Option<Str
     });
     waits_for_operator(state, operation, now)
         .or(unready)
-        .or_else(|| neighbours::delays_switch(state, operation))
+        .or_else(|| other_operations::delays_switch(state, operation))
 }
 
 /// What the switch mode waits for. The window is that of the group that the tenant is on.

@@ -7,7 +7,6 @@ use crate::group::liveness::AgentLiveness;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::{self, Goal, Kind};
 use crate::machine::state::State;
-use crate::relocation::online;
 use crate::schema::migration::migrate::is_in_use;
 use crate::schema::migration::rollout::{Rollout, Stage};
 use crate::tenant::Tenant;
@@ -122,7 +121,7 @@ pub fn drift_checks(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<
         let is_changing = || {
             state
                 .holder(&tenant.id)
-                .is_some_and(|holder| holder.kind == Kind::Migrate || online::is_online_move(holder))
+                .is_some_and(|holder| holder.kind == Kind::Migrate || holder.is_online_move())
         };
         if *load < CHECKS_PER_GROUP
             && !checking.contains(&tenant.id)

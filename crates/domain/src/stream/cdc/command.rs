@@ -9,7 +9,7 @@ use super::edit::{self, Edit};
 use super::report::{self, Report};
 use super::{
     CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
-    TABLES_MAX, ended, status,
+    TABLES_MAX, status,
 };
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::group::Group;
@@ -19,6 +19,7 @@ use crate::machine::command::{Description, Effect, Requirement};
 use crate::machine::operation::Task;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::stream::cdc::last_event;
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
 
@@ -59,7 +60,7 @@ impl Order {
             Order::Manage(order) => manage(state, order),
             Order::Report(order) => Ok(report::apply(state, at, order)),
             Order::Edit(order) => edit::apply(state, *order),
-            Order::Expire => Ok(ended::expire(state, at)),
+            Order::Expire => Ok(last_event::expire(state, at)),
         }
     }
 

@@ -7,7 +7,7 @@
 
 pub mod command;
 pub mod edit;
-pub mod ended;
+pub mod last_event;
 pub mod readiness;
 pub mod report;
 pub mod status;
@@ -57,7 +57,7 @@ pub struct Cdc {
     pub copies: OrdSet<TenantId>,
     /// Removed streams whose sinks are still to get the last event. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub ended: OrdMap<StreamId, ended::Ended>,
+    pub ended: OrdMap<StreamId, last_event::Ended>,
 }
 
 /// What a user asked for.
@@ -180,7 +180,7 @@ impl Cdc {
     fn remove_definition(&mut self, id: &StreamId) {
         self.definitions.remove(id);
         self.remove_streams(|stream| stream.definition == *id);
-        ended::forget(self, |ended| ended.definition == *id);
+        last_event::forget(self, |ended| ended.definition == *id);
     }
 
     fn remove_streams(&mut self, is_removed: impl Fn(&Stream) -> bool) {
@@ -328,13 +328,13 @@ pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
 
 /// Removes the streams of a tenant that is about to be removed.
 pub(crate) fn remove_tenant(state: &mut State, tenant: &TenantId) {
-    end_streams(state, ended::Reason::TenantDeleted, |stream| stream.tenant == *tenant);
+    end_streams(state, last_event::Reason::TenantDeleted, |stream| stream.tenant == *tenant);
     state.cdc.refused.retain(|refused| refused.tenant != *tenant);
 }
 
-fn end_streams(state: &mut State, reason: ended::Reason, is_removed: impl Fn(&Stream) -> bool) {
+fn end_streams(state: &mut State, reason: last_event::Reason, is_removed: impl Fn(&Stream) -> bool) {
     crate::tenant::lineage::remember_sinks(state, &is_removed);
-    ended::keep(state, reason, &is_removed);
+    last_event::keep(state, reason, &is_removed);
     state.cdc.remove_streams(is_removed);
 }
 
@@ -355,7 +355,7 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let is_wanted = |stream: &Stream| wanted.iter().any(|known| known.spec.id == stream.definition);
     let is_removed =
         |stream: &Stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream);
-    end_streams(state, ended::Reason::LeftChannel, is_removed);
+    end_streams(state, last_event::Reason::LeftChannel, is_removed);
     let (cdc, arrived) = (&mut state.cdc, state.revision.next());
     for definition in &wanted {
         if !cdc.named(&definition.spec.id).any(|stream| stream.tenant == *id) {

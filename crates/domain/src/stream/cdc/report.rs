@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::status::Phase;
-use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, ended};
+use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, last_event};
 use crate::group::replication::Lsn;
 use crate::ids::{Stamp, StreamId};
 use crate::machine::state::{Change, State};
@@ -165,7 +165,7 @@ fn news_of_edits<'a>(
 }
 
 fn is_ended(state: &State, agent: &Name, id: &StreamId, generation: u64) -> bool {
-    ended::run_by(state, agent, id).is_some_and(|ended| ended.generation == generation)
+    last_event::run_by(state, agent, id).is_some_and(|ended| ended.generation == generation)
 }
 
 fn advances(stream: &Stream, position: Position) -> bool {

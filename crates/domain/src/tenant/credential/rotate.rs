@@ -11,7 +11,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::online::neighbours;
+use crate::relocation::online::other_operations;
 use crate::tenant::credential::{self, NextCredential};
 use crate::tenant::{Status, Tenant};
 
@@ -41,7 +41,7 @@ pub struct Rotate {
 /// version than the next one is refused: two were asked for at once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked || order.turn.priority == Priority::Urgent {
-        neighbours::check_urgent_rotation(state, &order.tenant)?;
+        other_operations::check_urgent_rotation(state, &order.tenant)?;
     }
     if order.leaked {
         state.tenant(&order.tenant)?.check_etag(&order.etag)?;

@@ -213,7 +213,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
             }
         });
     }
-    crate::stream::cdc::ended::forget(&mut state.cdc, |ended| erasure.ids.contains(&ended.tenant));
+    crate::stream::cdc::last_event::forget(&mut state.cdc, |ended| erasure.ids.contains(&ended.tenant));
     state.erasures.insert(tenant, erasure);
     task::start(state, at, actor, new)
 }

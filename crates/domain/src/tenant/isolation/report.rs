@@ -8,8 +8,8 @@ use super::{
     CLOSED_MAX, CheckCoverage, DETAIL_BYTES_MAX, Finding, NOBODYS, OPEN_MAX, ObservedFinding, Rule,
     SUBJECT_BYTES_MAX,
 };
-use crate::audit;
 use crate::ids::{FindingId, Stamp};
+use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
@@ -33,7 +33,7 @@ impl ReportFindings {
         });
         let closed = self.closed.iter().map(|id| format!("closed {id}"));
         let parts: Vec<String> = opened.chain(closed).collect();
-        audit::summarize(parts.into_iter())
+        audit_summary::summarize(parts.into_iter())
     }
 }
 

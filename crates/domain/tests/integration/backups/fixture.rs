@@ -9,7 +9,7 @@ use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status,
 use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
 use reeve_domain::monitoring::health::AgeLimits;
-use reeve_domain::relocation::online::{self, plan::Plan};
+use reeve_domain::relocation::online::plan::Plan;
 use reeve_domain::tenant::Delete;
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId};
@@ -226,7 +226,7 @@ impl TestCluster {
         };
         let result = match (step.goal, direction, outcome) {
             (Goal::TakeBackup, Direction::Forward, Outcome::Done) => Some(StepResult::BackupTaken(Taken {
-                slot_lsn: u64::from(online::is_online_move(self.op(operation))) * SLOT_LSN,
+                slot_lsn: u64::from(self.op(operation).is_online_move()) * SLOT_LSN,
                 in_copy: false,
                 data_time: Stamp(self.now),
                 size_bytes: 1_000,

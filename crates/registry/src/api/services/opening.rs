@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::group::{Group, opening};
+use reeve_domain::group::{Group, primary_opening};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, State};
 use reeve_proto::v1::{ReplicationPhase, ReplicationStatus};
@@ -26,7 +26,7 @@ pub(super) async fn confirm(
     agent: &Name,
     revision: Revision,
 ) {
-    let is_due = opening::of(state, group).is_some_and(|opening| opening.is_advanced_by(revision));
+    let is_due = primary_opening::of(state, group).is_some_and(|opening| opening.is_advanced_by(revision));
     if !is_due || !state.is_primary(group, agent) {
         return;
     }
@@ -34,7 +34,7 @@ pub(super) async fn confirm(
     let commit = tokio::spawn(async move {
         let committed = async {
             let permit = policy::for_controller(&node.consensus).await?;
-            let command = Command::ConfirmAdmission(opening::Confirm { agent, revision });
+            let command = Command::ConfirmAdmission(primary_opening::Confirm { agent, revision });
             policy::propose(&node, permit, command, COMMIT_TIMEOUT).await
         };
         if let Err(error) = committed.await {
@@ -46,8 +46,8 @@ pub(super) async fn confirm(
 
 /// The revision that this agent is asked to confirm, or 0.
 pub(super) fn awaited_from(state: &State, group: &Group, agent: &Name) -> u64 {
-    let awaited = opening::of(state, group).filter(|_| state.is_primary(group, agent));
-    awaited.and_then(opening::Opening::newest).unwrap_or_default().0
+    let awaited = primary_opening::of(state, group).filter(|_| state.is_primary(group, agent));
+    awaited.and_then(primary_opening::Opening::newest).unwrap_or_default().0
 }
 
 /// Waits until the primary accepts the connections that this change allows, so that the caller can connect at once.
@@ -71,7 +71,7 @@ pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mu
 
 /// Shows the group as still promoting until its new primary accepts tenants' connections.
 pub(super) fn show(state: &State, group: &Group, status: &mut ReplicationStatus) {
-    let is_awaited = opening::of(state, group).is_some_and(|opening| opening.group.is_some());
+    let is_awaited = primary_opening::of(state, group).is_some_and(|opening| opening.group.is_some());
     let is_healthy = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();
     if is_awaited && is_healthy && group.members.len() > 1 {
         status.set_phase(ReplicationPhase::Promoting);

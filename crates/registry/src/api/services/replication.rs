@@ -69,7 +69,7 @@ pub(crate) async fn sync(
     let mut topology = convert::topology(group, &state.replication_of(group), &agent);
     topology.has_streams = reeve_domain::stream::cdc::has_streams(&state, &group.name, true);
     let has_last_events =
-        reeve_domain::stream::cdc::ended::ordered(&state, group, controllers::now(&state)).count() > 0;
+        reeve_domain::stream::cdc::last_event::ordered(&state, group, controllers::now(&state)).count() > 0;
     topology.has_new_streams =
         has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);

@@ -4,7 +4,7 @@ use prost::Message;
 use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
 use reeve_domain::stream::cdc::edit::Earlier;
-use reeve_domain::stream::cdc::ended::{self, Ended};
+use reeve_domain::stream::cdc::last_event::{self, Ended};
 use reeve_domain::stream::cdc::status::{self, View};
 use reeve_domain::stream::cdc::{self, EDIT_CAPABILITY, Spec};
 use reeve_domain::{Stamp, State};
@@ -56,7 +56,7 @@ pub(super) fn of_group(
             order.mask = no_rows();
         }
     }
-    for (id, ended) in ended::ordered(state, group, now) {
+    for (id, ended) in last_event::ordered(state, group, now) {
         if bytes > RULES_BYTES_MAX {
             break;
         }

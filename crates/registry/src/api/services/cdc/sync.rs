@@ -5,7 +5,7 @@ use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
 use reeve_domain::stream::cdc::report::{self, Observations, Observed};
 use reeve_domain::stream::cdc::status::Phase;
-use reeve_domain::stream::cdc::{Order, Position, ended};
+use reeve_domain::stream::cdc::{Order, Position, last_event};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Epoch, Refusal, State};
 use reeve_proto::error::{self, Reason};
@@ -38,7 +38,7 @@ pub(crate) async fn sync(
     let observed: Observations = reports
         .filter_map(|report| Some((StreamId::parse(&report.stream_id).ok()?, report)))
         .filter(|(id, _)| {
-            report::run_by(&state, &agent, id).is_some() || ended::run_by(&state, &agent, id).is_some()
+            report::run_by(&state, &agent, id).is_some() || last_event::run_by(&state, &agent, id).is_some()
         })
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();

@@ -10,7 +10,7 @@ use crate::machine::state::State;
 /// switch, and while its undo waits only for the target.
 pub(crate) fn shares_database(operation: &Operation) -> bool {
     let has = |goal, state| operation.step(goal).is_some_and(|step| step.state == state);
-    super::is_online_move(operation)
+    operation.is_online_move()
         && ((operation.is_running(Goal::FollowChanges) && !switch::is_holding(operation))
             || has(Goal::SwitchGroup, StepState::Done)
             || has(Goal::PublishChanges, StepState::Undone))
@@ -32,7 +32,7 @@ pub(crate) fn allows_suspension(state: &State, tenant: &TenantId) -> bool {
 pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     let is_ahead = |o: &&Operation| {
         o.status == Status::Running
-            && super::is_online_move(o)
+            && o.is_online_move()
             && super::of(o).is_some_and(|online| online.switched.is_none())
     };
     let Some(Operation { id, slug, .. }) = state.holder(tenant).filter(is_ahead) else {

@@ -17,9 +17,9 @@ use reeve_domain::tenant::lineage::{self, Family};
 use reeve_domain::values::Slug;
 use reeve_domain::{Actor, Command, Stamp, TenantId};
 
-use crate::backups::fixture::{DAY, announce, cluster, identity, tenant};
-use crate::backups::lineage::family;
+use crate::backup::fixture::{DAY, announce, cluster, identity, tenant};
 use crate::fixture::{TestCluster, name};
+use crate::tenant::lineage::family;
 
 /// Tenant 1's report. With `is_observed`, its agent has just checked the tenant.
 pub fn report<'a>(

@@ -123,13 +123,13 @@ fn commands() -> Vec<Command> {
         Command::ReportMember(ReportMember { agent: name("vn-1"), facts }),
         Command::FenceGroup { group: name("vn-1") },
         Command::UnfenceGroup { group: name("vn-1") },
-        crate::ca::commands().remove(0).1,
-        crate::encryption::commands().remove(0).1,
-        crate::checkpoints::commands().remove(0).1,
+        crate::cluster::ca::commands().remove(0).1,
+        crate::group::encryption::commands().remove(0).1,
+        crate::audit::checkpoints::commands().remove(0).1,
         Command::CordonGroup { group: name("vn-1"), cordoned: true },
-        crate::offline::set("vn-1", 60_000, &["ehr"]),
-        crate::integrity::command("vn-1", &["server"], &["t_000000000001"]),
-        crate::tenants::silence::command(&["vn-1"], &["vn-2"]),
+        crate::group::offline::set("vn-1", 60_000, &["ehr"]),
+        crate::group::integrity::command("vn-1", &["server"], &["t_000000000001"]),
+        crate::group::silence::command(&["vn-1"], &["vn-2"]),
         Command::ReportStep(Report {
             agent: name("vn-1"),
             operation: operation.clone(),
@@ -226,18 +226,18 @@ fn commands() -> Vec<Command> {
         advance(elect()),
         manage(Action::Switchover { target: name("vn-2") }),
         upload("a d"),
-        crate::migrations::golden::commands().remove(0).1,
-        crate::backups::golden::commands().remove(0).1,
+        crate::schema::migrations::golden::commands().remove(0).1,
+        crate::backup::golden::commands().remove(0).1,
         crate::fixture::standbys::set_policy("vn-1", crate::fixture::standbys::every_edit("vn-2")),
-        crate::usage::commands().remove(0).1,
-        crate::webhooks::commands().remove(0).1,
-        crate::audit_store::commands().remove(0).1,
-        crate::cdc::commands().remove(0).1,
-        crate::approvals::commands().remove(0).1,
-        crate::keys::commands().remove(0).1,
-        crate::identity::commands().remove(0).1,
-        crate::logins::commands().remove(0).1,
-        crate::maintenance::commands().remove(0).1,
+        crate::group::usage::commands().remove(0).1,
+        crate::stream::webhooks::commands().remove(0).1,
+        crate::audit::store::commands().remove(0).1,
+        crate::stream::cdc::commands().remove(0).1,
+        crate::access::approvals::commands().remove(0).1,
+        crate::cluster::keys::commands().remove(0).1,
+        crate::access::identity::commands().remove(0).1,
+        crate::access::logins::commands().remove(0).1,
+        crate::tenant::maintenance::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -391,8 +391,8 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     }));
-    grown.extend(crate::backups::database_settings::commands());
-    grown.extend(crate::migrations::histories::commands());
+    grown.extend(crate::backup::database_settings::commands());
+    grown.extend(crate::schema::migrations::histories::commands());
     grown.extend(commands().into_iter().filter_map(|command| match command {
         Command::ReportMember(mut order) => {
             let config = order.facts.config.get_or_insert_default();
@@ -405,9 +405,9 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     }));
-    grown.extend(crate::ca::commands().into_iter().skip(1));
-    grown.extend(crate::encryption::commands().into_iter().skip(1));
-    grown.extend(crate::checkpoints::commands().into_iter().skip(1));
+    grown.extend(crate::cluster::ca::commands().into_iter().skip(1));
+    grown.extend(crate::group::encryption::commands().into_iter().skip(1));
+    grown.extend(crate::audit::checkpoints::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::Found(mut order) => {
             (order.root_ca_key, order.version) = (Some(sealed("root")), 10);
@@ -416,23 +416,23 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(replication());
-    grown.extend(crate::backups::upgrade::golden_commands());
-    grown.extend(crate::backups::golden::commands().into_iter().skip(1));
-    grown.extend(crate::migrations::golden::commands().into_iter().skip(1));
-    grown.extend(crate::usage::commands().into_iter().skip(1));
-    grown.extend(crate::webhooks::commands().into_iter().skip(1));
-    grown.extend(crate::webhooks::commands_of_0_3());
-    grown.extend(crate::audit_store::commands().into_iter().skip(1));
-    grown.extend(crate::cdc::commands().into_iter().skip(1));
-    grown.extend(crate::approvals::commands().into_iter().skip(1));
-    grown.push(("Policy.request_in_words", crate::approvals::request_in_words()));
-    grown.extend(crate::keys::commands().into_iter().skip(1));
-    grown.extend(crate::audit_regions::commands());
-    grown.extend(crate::enrollment::commands());
-    grown.extend(crate::people::commands());
-    grown.extend(crate::identity::commands().into_iter().skip(1));
-    grown.extend(crate::logins::commands().into_iter().skip(1));
-    grown.extend(crate::maintenance::commands().into_iter().skip(1));
+    grown.extend(crate::relocation::upgrade::golden_commands());
+    grown.extend(crate::backup::golden::commands().into_iter().skip(1));
+    grown.extend(crate::schema::migrations::golden::commands().into_iter().skip(1));
+    grown.extend(crate::group::usage::commands().into_iter().skip(1));
+    grown.extend(crate::stream::webhooks::commands().into_iter().skip(1));
+    grown.extend(crate::stream::webhooks::commands_of_0_3());
+    grown.extend(crate::audit::store::commands().into_iter().skip(1));
+    grown.extend(crate::stream::cdc::commands().into_iter().skip(1));
+    grown.extend(crate::access::approvals::commands().into_iter().skip(1));
+    grown.push(("Policy.request_in_words", crate::access::approvals::request_in_words()));
+    grown.extend(crate::cluster::keys::commands().into_iter().skip(1));
+    grown.extend(crate::audit::regions::commands());
+    grown.extend(crate::access::enrollment::commands());
+    grown.extend(crate::access::people::commands());
+    grown.extend(crate::access::identity::commands().into_iter().skip(1));
+    grown.extend(crate::access::logins::commands().into_iter().skip(1));
+    grown.extend(crate::tenant::maintenance::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;

@@ -5,9 +5,9 @@ use reeve_domain::backup::restore::Point;
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::evacuation;
 
-use crate::backups::fixture::{DAY, add_store, announce};
-use crate::backups::store_copies::{answer, copied, copy};
-use crate::backups::{differences, mask};
+use crate::backup::fixture::{DAY, add_store, announce};
+use crate::backup::store_copies::{answer, copied, copy};
+use crate::backup::{differences, mask};
 use crate::fixture::{TestCluster, name};
 
 pub fn life_cycle(world: &mut TestCluster) {
@@ -29,7 +29,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     super::done(world, 89);
     let delete = world.start_delete(89, false).unwrap();
     world.finish(&delete);
-    let erasure = crate::backups::erase::start(world, 89).unwrap();
+    let erasure = crate::tenant::erase::start(world, 89).unwrap();
     world.finish(&erasure);
     let failed = world.start_restore(90, Point::Latest).unwrap();
     world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
@@ -75,5 +75,5 @@ pub fn life_cycle(world: &mut TestCluster) {
         tenants: Vec::new(),
     };
     world.backup(Command::Evacuate(drain)).unwrap();
-    crate::backups::evacuation::advance(world);
+    crate::relocation::evacuation::advance(world);
 }

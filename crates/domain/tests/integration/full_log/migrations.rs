@@ -5,11 +5,11 @@ use reeve_domain::machine::operation::Outcome;
 use reeve_domain::schema::migration::Order;
 use reeve_domain::schema::migration::rollout::Action;
 
-use crate::backups::fixture::announce;
+use crate::backup::fixture::announce;
 use crate::fixture::schema::{push_of, upload};
 use crate::fixture::{TestCluster, name};
-use crate::migrations::exec;
-use crate::migrations::fixture::{VERSIONS, manage, one_wave, start};
+use crate::schema::migrations::exec;
+use crate::schema::migrations::fixture::{VERSIONS, manage, one_wave, start};
 
 pub fn rollout(world: &mut TestCluster) {
     manage(world, Action::Pause);

@@ -42,27 +42,27 @@ pub fn entries() -> Vec<Entry> {
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
     migrations::code(&mut world);
-    crate::maintenance::add_to_log(&mut world);
-    crate::webhooks::add_to_log(&mut world);
-    crate::usage::add_to_log(&mut world);
-    crate::audit_store::add_to_log(&mut world);
-    for (_, command) in crate::audit_regions::commands() {
+    crate::tenant::maintenance::add_to_log(&mut world);
+    crate::stream::webhooks::add_to_log(&mut world);
+    crate::group::usage::add_to_log(&mut world);
+    crate::audit::store::add_to_log(&mut world);
+    for (_, command) in crate::audit::regions::commands() {
         world.say(command);
     }
-    crate::identity::add_to_log(&mut world);
-    crate::logins::add_to_log(&mut world);
-    for (_, command) in crate::backups::database_settings::commands() {
+    crate::access::identity::add_to_log(&mut world);
+    crate::access::logins::add_to_log(&mut world);
+    for (_, command) in crate::backup::database_settings::commands() {
         world.say(command);
     }
-    crate::cdc::add_to_log(&mut world);
-    crate::approvals::add_to_log(&mut world);
-    for (_, command) in crate::migrations::histories::commands() {
+    crate::stream::cdc::add_to_log(&mut world);
+    crate::access::approvals::add_to_log(&mut world);
+    for (_, command) in crate::schema::migrations::histories::commands() {
         world.say(command);
     }
-    for (_, command) in crate::checkpoints::commands() {
+    for (_, command) in crate::audit::checkpoints::commands() {
         world.say(command);
     }
-    crate::keys::add_to_log(&mut world);
+    crate::cluster::keys::add_to_log(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),
@@ -393,15 +393,15 @@ fn ends(world: &mut TestCluster) {
     for cordoned in [true, false] {
         world.say(Command::CordonGroup { group: name("eu-1"), cordoned });
     }
-    world.say(crate::tenants::silence::command(&["eu-1"], &[]));
+    world.say(crate::group::silence::command(&["eu-1"], &[]));
     world.create(50, "paris", "eu", None);
-    world.say(crate::tenants::silence::command(&[], &["eu-1"]));
-    crate::integrity::add_to_log(world);
-    let encryption = crate::encryption::commands().into_iter().take(3);
-    for (_, command) in crate::ca::commands().into_iter().chain(encryption) {
+    world.say(crate::group::silence::command(&[], &["eu-1"]));
+    crate::group::integrity::add_to_log(world);
+    let encryption = crate::group::encryption::commands().into_iter().take(3);
+    for (_, command) in crate::cluster::ca::commands().into_iter().chain(encryption) {
         world.say(command);
     }
-    world.say(crate::offline::set("eu-1", 60_000, &[]));
+    world.say(crate::group::offline::set("eu-1", 60_000, &[]));
     let delete = |confirm: &str, serial| {
         Command::DeleteTenant(Delete {
             tenant: tenant(11),

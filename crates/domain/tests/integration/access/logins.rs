@@ -1,0 +1,202 @@
+//! Tests which principals may create and end personal logins, and when a login ends automatically.
+
+use reeve_domain::access::database_login::{self, Access, Create, Order, Status};
+use reeve_domain::access::identity::session::{self, Session};
+use reeve_domain::access::identity::token::ApiToken;
+use reeve_domain::access::principal;
+use reeve_domain::access::role::{Role, Scope};
+use reeve_domain::cluster::version;
+use reeve_domain::group::ReportMember;
+use reeve_domain::ids::{LoginId, SessionId};
+use reeve_domain::{Actor, Command, Refusal, Stamp, State};
+
+use crate::backup::fixture::{DAY, HOUR, assert_refused, cluster, tenant};
+use crate::fixture::{TestCluster, name};
+
+const SERVICE: &str = "spiffe://hospital/svc/reports";
+
+fn id(number: u64) -> LoginId {
+    LoginId::from_random(number)
+}
+
+fn order(number: u64, duration_ms: u64) -> Create {
+    Create {
+        id: id(number),
+        tenant: tenant(1),
+        access: Access::ReadOnly,
+        reason: "ticket 7".to_owned(),
+        verifier: "SCRAM-SHA-256$4096:a$b:c".to_owned(),
+        duration_ms,
+        session: None,
+    }
+}
+
+fn create(order: Create) -> Command {
+    Command::Login(Order::Create(Box::new(order)))
+}
+
+fn report(agent: &str, number: u64, status: Status) -> Command {
+    Command::Login(Order::Report { agent: name(agent), statuses: [(id(number), status)].into() })
+}
+
+fn upgrade_agents(world: &mut TestCluster) {
+    let members = world.state.groups.values().flat_map(|group| group.members.clone());
+    for mut member in members.collect::<Vec<_>>() {
+        member.facts.steps.insert(database_login::CAPABILITY.to_owned());
+        let (agent, facts) = (member.name, member.facts);
+        world.say(Command::ReportMember(ReportMember { agent, facts }));
+    }
+}
+
+fn world() -> TestCluster {
+    let mut world = cluster();
+    upgrade_agents(&mut world);
+    principal::admit(&mut world.state, Stamp(0), SERVICE, Role::Service, Scope::Fleet);
+    world
+}
+
+fn as_service(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
+    world.say_as(Actor::Principal(SERVICE.into()), command).outcome.map(drop)
+}
+
+fn open(state: &State, group: &str, now: u64) -> usize {
+    database_login::of_group(state, &name(group), Stamp(now)).count()
+}
+
+/// Sample commands, each with the name of its golden file.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let signed_in =
+        Create { access: Access::ReadWrite, session: Some(SessionId::from_random(1)), ..order(2, HOUR) };
+    let revoke = Order::Revoke { tenant: tenant(1), login: id(1) };
+    vec![
+        ("Login", create(order(1, HOUR))),
+        ("Login.signed_in", create(signed_in)),
+        ("Login.ready", report("vn-1", 1, Status::Ready)),
+        ("Login.warning", report("vn-1", 1, Status::ReadyWithWarning("f()".into()))),
+        ("Login.disabled", report("vn-1", 1, Status::Disabled("why".to_owned()))),
+        ("Login.release", Command::Login(Order::Release { login: id(2) })),
+        ("Login.revoke", Command::Login(revoke)),
+    ]
+}
+
+/// The part of the full log in which logins are created, reported and ended.
+pub fn add_to_log(world: &mut TestCluster) {
+    upgrade_agents(world);
+    let served: Vec<_> = world.state.tenants.keys().cloned().collect();
+    for (number, tenant) in (10..).zip(served) {
+        world.say(create(Create { tenant, ..order(number, DAY) }));
+    }
+    assert!(!world.state.logins.is_empty());
+    for (_, command) in commands() {
+        world.say(command);
+    }
+}
+
+#[test]
+fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
+    assert_refused(cluster().say(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
+    let mut world = world();
+    assert_refused(world.say(create(order(1, DAY + 1))).outcome, "24 hours");
+    assert_refused(world.say(create(order(1, 999))).outcome, "1 second");
+    assert_refused(as_service(&mut world, create(order(1, 31 * DAY))), "30 days");
+    as_service(&mut world, create(order(1, 30 * DAY))).unwrap();
+    assert_refused(world.say(create(order(1, HOUR))).outcome, "exists already");
+    for number in 0..database_login::PER_TENANT_MAX as u64 {
+        world.say(create(order(100 + number, HOUR))).outcome.unwrap();
+    }
+    assert_refused(world.say(create(order(2, HOUR))).outcome, "db-login revoke");
+    as_service(&mut world, create(order(2, HOUR))).unwrap();
+    world.now += 2 * HOUR;
+    world.say(create(order(3, HOUR))).outcome.unwrap();
+    assert_eq!(world.state.logins.len(), 2, "those that expired are forgotten");
+
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    assert_refused(world.say(create(order(4, HOUR))).outcome, "fenced");
+    let (tenant, etag) = (tenant(1), String::new());
+    world.say(Command::SuspendTenant { tenant, etag }).outcome.unwrap();
+    assert_refused(world.say(create(order(4, HOUR))).outcome, "is suspended");
+    world.state.cluster.version = version::RELEASE_0_1;
+    assert_refused(world.say(create(order(4, HOUR))).outcome, "needs cluster version 10");
+}
+
+#[test]
+fn a_login_ends_with_its_owners_rights() {
+    let mut world = world();
+    as_service(&mut world, create(order(1, HOUR))).unwrap();
+    let now = world.now;
+    assert_eq!([open(&world.state, "vn-1", now), open(&world.state, "eu-1", now)], [1, 0]);
+    assert_eq!(open(&world.state, "vn-1", now + HOUR), 0);
+    let neighbour = Scope::Tenants([tenant(2)].into());
+    for (revoked, enrolled, expected) in [
+        (false, Some((Role::Service, Scope::Fleet)), 1),
+        (true, None, 0),
+        (true, Some((Role::Service, Scope::Fleet)), 0),
+        (false, Some((Role::Auditor, Scope::Fleet)), 0),
+        (false, Some((Role::Service, neighbour)), 0),
+    ] {
+        let mut state = world.state.clone();
+        if revoked {
+            principal::revoke(&mut state, SERVICE).unwrap();
+        }
+        if let Some((role, scope)) = enrolled.clone() {
+            principal::admit(&mut state, Stamp(now + 1), SERVICE, role, scope);
+        }
+        assert_eq!(open(&state, "vn-1", now + 2), expected, "{revoked} {enrolled:?}");
+    }
+    let delete = world.start_delete(1, true).unwrap();
+    world.finish(&delete);
+    assert!(world.state.logins.is_empty());
+}
+
+#[test]
+fn a_login_does_not_outlast_the_session_or_token_that_asked_for_it() {
+    let mut world = world();
+    let (signed_in, now) = (SessionId::from_random(1), Stamp(world.now));
+    let session = Session {
+        principal: SERVICE.to_owned(),
+        principal_rev: 1,
+        kind: session::Kind::Certificate,
+        secret_hash: [1; 32],
+        parent: None,
+        signed_in: None,
+        created: now,
+        expires: now.plus_millis(HOUR),
+        idle_ms: 0,
+        last_used: now,
+    };
+    world.state.identities.sessions.insert(signed_in.clone(), session);
+    let of_session = Create { session: Some(signed_in), ..order(1, DAY) };
+    as_service(&mut world, create(of_session)).unwrap();
+    assert_eq!(world.state.logins[&id(1)].expires, now.plus_millis(HOUR));
+    assert_eq!(open(&world.state, "vn-1", world.now), 1);
+    world.state.identities.sessions.clear();
+    assert_eq!(open(&world.state, "vn-1", world.now), 0);
+
+    let token = ApiToken {
+        name: name("reports"),
+        secret_hash: [2; 32],
+        creator: String::new(),
+        expires: now.plus_millis(2 * HOUR),
+    };
+    world.state.identities.tokens.insert(SERVICE.to_owned(), token);
+    as_service(&mut world, create(order(2, DAY))).unwrap();
+    assert_eq!(world.state.logins[&id(2)].expires, now.plus_millis(2 * HOUR));
+}
+
+#[test]
+fn only_its_primary_reports_a_login_and_only_its_owner_releases_it() {
+    let mut world = world();
+    for number in [1, 2] {
+        as_service(&mut world, create(order(number, HOUR))).unwrap();
+    }
+    for (agent, is_recorded) in [("eu-1", false), ("nobody", false), ("vn-1", true), ("vn-1", false)] {
+        assert_eq!(world.say(report(agent, 1, Status::Ready)).record.is_some(), is_recorded, "{agent}");
+    }
+    let release = Command::Login(Order::Release { login: id(1) });
+    assert_refused(world.say(release.clone()).outcome, "not an open login");
+    as_service(&mut world, release).unwrap();
+    let revoke = |number| Command::Login(Order::Revoke { tenant: tenant(number), login: id(2) });
+    assert_refused(world.say(revoke(2)).outcome, "not an open login");
+    world.say(revoke(1)).outcome.unwrap();
+    assert!(world.state.logins.is_empty());
+}

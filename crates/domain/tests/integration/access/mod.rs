@@ -1,0 +1,7 @@
+//! Tests of principals, approvals, sign-in and personal logins.
+
+pub mod approvals;
+pub mod enrollment;
+pub mod identity;
+pub mod logins;
+pub mod people;

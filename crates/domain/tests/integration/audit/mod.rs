@@ -1,0 +1,6 @@
+//! Tests of the audit log, the audit stores and checkpoints.
+
+pub mod chain;
+pub mod checkpoints;
+pub mod regions;
+pub mod store;

@@ -1,0 +1,345 @@
+//! The values for the golden files of backups.
+
+use reeve_domain::backup::deleted::{self, give_up};
+use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
+use reeve_domain::backup::retention::{expire, remove};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
+use reeve_domain::backup::{Command as Backup, export, policy, store, take, verify};
+use reeve_domain::group::{Facts, ReportMember};
+use reeve_domain::machine::operation::{Goal, Outcome, StepResult};
+use reeve_domain::relocation::online::switch::SetHold;
+use reeve_domain::relocation::{evacuation, move_back, move_tenant};
+use reeve_domain::tenant::Delete;
+use reeve_domain::values::Slug;
+use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
+
+use super::fixture::*;
+use super::store_copies::{answer, copied, copy};
+use crate::fixture::{name, sealed};
+use crate::gold;
+use crate::relocation::online;
+
+fn bucket() -> Backup {
+    Backup::AddStore(store::Add {
+        url: "s3://backups/eu".into(),
+        s3: Some(store::S3 {
+            endpoint: "https://s3.example".into(),
+            region: "us-east-1".into(),
+            virtual_hosted: false,
+            ca_pem: "ca".into(),
+            allow_plain_http: false,
+            skip_checksum: false,
+            keys: Some(sealed("keys")),
+        }),
+        pitr_days: Some(7),
+        ..folder_store("eu", "eu")
+    })
+}
+
+fn wal_report() -> Backup {
+    let contents = Contents {
+        ranges: vec![Range { from: Stamp(100), until: Stamp(900) }],
+        is_growing: true,
+        missing: None,
+    };
+    Backup::ReportWalArchive(wal_archive::Report {
+        agent: name("eu-1"),
+        archive: ArchiveRef {
+            wal_key: 0,
+            store: name("eu"),
+            group: name("eu-1"),
+            system_identifier: 1,
+            epoch: Epoch(0),
+        },
+        news: News::Status { contents: Some(contents), error: None },
+    })
+}
+
+fn archives_copied() -> Backup {
+    Backup::ReportStoreCopy(store::copy::Report {
+        round: store::copy::Round::Archives { folders: ["vn-1.1.0".to_owned()].into(), as_of: Stamp(100) },
+        ..copied("vn-1", "far", &[], &[])
+    })
+}
+
+/// Each backup command, and each older command with a field for backups, by the name of its golden file.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let (tenant, operation) = (|| tenant(1), || OperationId::from_random(2));
+    let (confirm, scheduling) = (|| "cho-ray".to_owned(), Default::default());
+    let backup = BackupId::of(&operation());
+    let mut world = cluster();
+    let checked =
+        store::check::Report { agent: name("vn-1"), check: "1-1".into(), outcome: Default::default() };
+    let orders = [
+        ("Backup.AddStore", bucket()),
+        ("Backup.CheckStore", Backup::CheckStore(copy("far", "vn", "vn"))),
+        ("Backup.ReportStoreCheck", Backup::ReportStoreCheck(checked)),
+        ("Backup.ReportStoreCopy", Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup]))),
+        ("Backup.RemoveStore", Backup::RemoveStore(store::Remove { name: name("vn"), force: true })),
+        ("Backup.UpdatePolicy", Backup::UpdatePolicy(super::schedule::keep_nothing())),
+        ("Backup.SetHold", Backup::SetHold(policy::Hold { tenant: tenant(), hold: true })),
+        (
+            "Backup.Create",
+            Backup::Create(take::Create { tenant: tenant(), operation: operation(), scheduled: true }),
+        ),
+        (
+            "Backup.Verify",
+            Backup::Verify(verify::Start {
+                tenant: tenant(),
+                operation: operation(),
+                backup: Some(backup.clone()),
+                drill: true,
+                scheduled: false,
+            }),
+        ),
+        (
+            "Backup.Expire",
+            Backup::Expire(expire::Start { tenant: tenant(), operation: operation(), group: name("vn-1") }),
+        ),
+        (
+            "Backup.Discard",
+            Backup::Discard(expire::Discard { tenant: tenant(), operation: operation(), confirm: confirm() }),
+        ),
+        (
+            "Backup.Remove",
+            Backup::Remove(remove::Start {
+                tenant: tenant(),
+                operation: operation(),
+                backup: backup.clone(),
+                confirm: confirm(),
+                force: true,
+            }),
+        ),
+        (
+            "Backup.Erase",
+            Backup::Erase(reeve_domain::tenant::erasure::erase::Start {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+            }),
+        ),
+        (
+            "Backup.Restore",
+            Backup::Restore(Replace {
+                tenant: tenant(),
+                operation: operation(),
+                point: Point::Time(1_000_001),
+                confirm: confirm(),
+                turn: scheduling,
+                accept_differences: false,
+            }),
+        ),
+        (
+            "Backup.UndoRestore",
+            Backup::UndoRestore(Undo {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+                turn: scheduling,
+            }),
+        ),
+        (
+            "Backup.Clone",
+            Backup::Clone(Box::new(CloneTenant {
+                original: tenant(),
+                point: Point::Backup(backup),
+                slug: Slug::parse("copy").unwrap(),
+                identity: identity(7),
+                accept_differences: false,
+            })),
+        ),
+        (
+            "Backup.Undelete",
+            Backup::Undelete(Box::new(deleted::Undelete {
+                tenant: tenant(),
+                identity: identity(7),
+                accept_differences: false,
+            })),
+        ),
+        (
+            "Backup.Import",
+            Backup::Import(Box::new(Import {
+                follow: None,
+                create: world.order(7, "hue", "vn", None),
+                schema_version: Some(3),
+                accept_differences: false,
+            })),
+        ),
+        (
+            "Backup.Recover",
+            Backup::Recover(Recover {
+                tenant: tenant(),
+                operation: operation(),
+                from: name("vn-1"),
+                to: name("vn-2"),
+                from_backup: true,
+                accept_differences: false,
+            }),
+        ),
+        ("Backup.Export", Backup::Export(export::Start { tenant: tenant(), operation: operation() })),
+        (
+            "Backup.Move",
+            Backup::Move(move_tenant::Start {
+                options: None,
+                measured_bytes: None,
+                tenant: tenant(),
+                operation: operation(),
+                to: Some(name("vn-2")),
+                turn: scheduling,
+                accept_differences: false,
+            }),
+        ),
+        (
+            "Backup.MoveBack",
+            Backup::MoveBack(move_back::Start {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+                compare_only: false,
+                accept_differences: false,
+            }),
+        ),
+        ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
+        ("Backup.ExportMasked", super::mask::export_masked(1, operation())),
+        ("Backup.DraftMaskRules", super::mask::draft(1, operation())),
+        ("Backup.SetCopyExpiry", super::mask::set_expiry(7, Some(DAY), "copy")),
+        ("Backup.ExpireCopy", super::mask::expire(7, operation())),
+        ("Backup.ReportWalArchive", wal_report()),
+        (
+            "Backup.Evacuate",
+            Backup::Evacuate(evacuation::Start {
+                options: None,
+                measured_bytes: Default::default(),
+                accept_differences: false,
+                group: name("vn-1"),
+                plan: crate::relocation::evacuation::recovery(evacuation::Method::Server, Some(1_000)),
+                tenants: vec![tenant()],
+            }),
+        ),
+        (
+            "Backup.AdvanceEvacuation",
+            Backup::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation: operation() }),
+        ),
+        ("Backup.CancelEvacuation", Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") })),
+        (
+            "Backup.GiveUp",
+            Backup::GiveUp(give_up::GiveUp {
+                tenant: tenant(),
+                operation: operation(),
+                etag: String::new(),
+                confirm: confirm(),
+            }),
+        ),
+        ("Backup.PlanMove", Backup::PlanMove(online::order(operation(), online::EVERY_OPTION))),
+        ("Backup.Switch", online::switch_request(true)),
+        (
+            "Backup.SetMoveHold",
+            Backup::SetMoveHold(SetHold {
+                agent: name("vn-1"),
+                operation: operation(),
+                step: 10,
+                attempt: 1,
+                epoch: Epoch(1),
+                hold: true,
+            }),
+        ),
+    ];
+    assert_eq!(orders.len(), gold::variants::<Backup>().len());
+    let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
+    let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
+    commands.extend(accepting);
+    commands.extend(online::grown_commands());
+    commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));
+    commands.push(("Backup.go_live", Command::Backup(super::mask::go_live(7, "copy"))));
+
+    let delete = Delete {
+        tenant: tenant(),
+        operation: operation(),
+        etag: String::new(),
+        confirm: confirm(),
+        turn: scheduling,
+        skip_backup: true,
+        skip_drill: false,
+    };
+    let undrilled = Delete { skip_backup: false, skip_drill: true, ..delete.clone() };
+    let facts = Facts { steps: ["take_backup".to_owned()].into(), ..Facts::default() };
+    world.back_up(1);
+    let steps = [world.start_backup(2).unwrap(), world.start_restore(1, Point::Latest).unwrap()];
+    let differing = super::differences::loaded_with_difference(&world, &steps[1]);
+    commands.push(("ReportStep.DatabaseLoaded.differences", differing));
+    let with_gap = super::differences::loaded_with_gap(&world, &steps[1]);
+    commands.push(("ReportStep.DatabaseLoaded.later_versions", with_gap));
+    let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
+    let Command::ReportStep(mut replaced) = loaded.clone() else {
+        unreachable!();
+    };
+    replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
+    commands.extend([
+        ("Backup.AddStore.copy_of", Command::Backup(Backup::AddStore(copy("far", "vn", "vn")))),
+        ("Backup.ReportStoreCopy.Archives", Command::Backup(archives_copied())),
+        ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
+        ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
+        ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
+        ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
+        ("ReportMember.steps", Command::ReportMember(ReportMember { agent: name("vn-1"), facts })),
+        ("ReportStep.BackupTaken", taken),
+        ("ReportStep.DatabaseLoaded", loaded),
+    ]);
+    commands
+}
+
+/// The same command with `accept_differences` set, if it has that field.
+fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
+    let (file, field) = match &mut order {
+        Backup::Restore(order) => ("Backup.Restore.accept_differences", &mut order.accept_differences),
+        Backup::Clone(order) => ("Backup.Clone.accept_differences", &mut order.accept_differences),
+        Backup::Undelete(order) => ("Backup.Undelete.accept_differences", &mut order.accept_differences),
+        Backup::Import(order) => ("Backup.Import.accept_differences", &mut order.accept_differences),
+        Backup::Recover(order) => ("Backup.Recover.accept_differences", &mut order.accept_differences),
+        Backup::Move(order) => ("Backup.Move.accept_differences", &mut order.accept_differences),
+        _ => return None,
+    };
+    *field = true;
+    Some((file, Command::Backup(order)))
+}
+
+#[test]
+fn a_state_with_backups_is_read_as_it_was_written() {
+    let mut world = cluster();
+    for command in [bucket(), wal_report()] {
+        world.backup(command).unwrap();
+    }
+    world.set_policy(super::schedule::keep_nothing()).unwrap();
+    world.back_up(1);
+    let restore = world.start_restore(1, Point::Latest).unwrap();
+    let delete = world.start_delete(2, false).unwrap();
+    for operation in [restore, delete] {
+        world.finish(&operation);
+    }
+    let drill = world.start_verify(1, None, true);
+    world.finish(&drill);
+    let failed = world.start_backup(1).unwrap();
+    world.fail_at(&failed, Goal::TakeBackup, "DUMP_FAILED");
+    world.start_undo(1).unwrap();
+    world.start_restore(3, Point::Time(1_000_000)).unwrap();
+    let state = gold::kept("state.v9/backups", &world.state);
+    // Version 9 recorded a drill only with the tenant.
+    let catalog = &state.backups[&tenant(1)];
+    let load = catalog.last_load(catalog.latest().unwrap());
+    assert!(matches!(load, Some(verify::Load::Drilled(_))), "{catalog:?}");
+}
+
+#[test]
+fn a_state_with_a_check_and_a_copy_is_read_as_it_was_written() {
+    let mut world = cluster();
+    world.backup(Backup::AddStore(copy("far", "vn", "vn"))).unwrap();
+    world.backup(Backup::CheckStore(folder_store("new", "vn"))).unwrap();
+    let backup = world.back_up(1);
+    for command in [
+        Backup::ReportStoreCheck(answer(&world, "vn-1", &["vn-1"])),
+        Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[])),
+    ] {
+        world.backup(command).unwrap();
+    }
+    gold::kept("state.v10/store_copies", &(world.state.store_checks, world.state.store_copies));
+}

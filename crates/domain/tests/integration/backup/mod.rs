@@ -1,0 +1,18 @@
+//! Backups, restores and their schedules, with simulated agents.
+
+pub mod database_settings;
+pub mod deletion;
+pub mod differences;
+pub mod early;
+pub mod fixture;
+pub mod former;
+pub mod golden;
+pub mod locks;
+pub mod mask;
+pub mod remove;
+pub mod restore;
+pub mod schedule;
+pub mod status;
+pub mod store_copies;
+pub mod stores;
+pub mod wal_archive;

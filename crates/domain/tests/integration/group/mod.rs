@@ -1,0 +1,13 @@
+//! Tests of groups: placement, failover, settings, external servers, integrity and usage.
+
+pub mod config;
+pub mod encryption;
+pub mod external_groups;
+pub mod features;
+pub mod integrity;
+pub mod offline;
+pub mod placement;
+pub mod replication;
+pub mod silence;
+pub mod standbys;
+pub mod usage;

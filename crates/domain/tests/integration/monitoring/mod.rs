@@ -1,0 +1,5 @@
+//! Tests of alerts and tenants' health.
+
+pub mod alert_messages;
+pub mod alerts;
+pub mod health;

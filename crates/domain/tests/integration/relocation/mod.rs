@@ -1,0 +1,6 @@
+//! Tests of moves, drains, upgrades and recoveries.
+
+pub mod evacuation;
+pub mod move_tenant;
+pub mod online;
+pub mod upgrade;

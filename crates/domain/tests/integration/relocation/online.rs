@@ -1,0 +1,707 @@
+//! Online moves, and imports that follow their source.
+
+use reeve_domain::backup::restore::Import;
+use reeve_domain::backup::{self, schedule};
+use reeve_domain::cluster::registry_restore;
+use reeve_domain::group::config::{SettingState, SettingStatus};
+use reeve_domain::group::external::ExternalGroup;
+use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::group::policy::Edit;
+use reeve_domain::group::updates::window::Window;
+use reeve_domain::group::{Facts, ReportMember};
+use reeve_domain::machine::operation::{
+    self, Direction, Goal, Kind, Outcome, Progress, Report, Status, StepAssignee, StepResult, StepState,
+};
+use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+use reeve_domain::monitoring::health::AgeLimits;
+use reeve_domain::relocation::online::plan::{self, Plan};
+use reeve_domain::relocation::online::switch::{self, SetHold};
+use reeve_domain::relocation::online::{self, MoveProgress, Options, Phase, SwitchMode};
+use reeve_domain::relocation::{evacuation, move_back, move_tenant};
+use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::tenant::credential::{NextCredential, Rotate};
+use reeve_domain::tenant::{self as tenants, resolve};
+use reeve_domain::{Actor, Applied, BackupId, Command, Event, OperationId, Refusal, Resolution, Stamp};
+
+use crate::backup::fixture::{DAY, HOUR, LOADED_VERSION, SLOT_LSN, VERIFIER, assert_refused, tenant};
+use crate::backup::wal_archive::archiving;
+use crate::fixture::standbys::set_policy;
+use crate::fixture::{ADMIN, TestCluster, external, name, sealed};
+
+const AUTOMATIC: Options = Options {
+    offline: false,
+    max_pause_ms: None,
+    switch_mode: SwitchMode::Automatic,
+    transaction_wait_ms: None,
+    online_only: false,
+};
+const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC };
+pub const EVERY_OPTION: Options =
+    Options { max_pause_ms: Some(60_000), transaction_wait_ms: Some(500), online_only: true, ..MANUAL };
+
+pub fn order(operation: OperationId, options: Options) -> move_tenant::Start {
+    move_tenant::Start {
+        tenant: tenant(1),
+        operation,
+        to: Some(name("vn-2")),
+        turn: Default::default(),
+        accept_differences: false,
+        options: Some(options),
+        measured_bytes: Some(200_000_000),
+    }
+}
+
+pub fn switch_request(force: bool) -> backup::Command {
+    backup::Command::Switch(switch::Request { tenant: tenant(1), force })
+}
+
+fn drain(options: Options) -> backup::Command {
+    backup::Command::Evacuate(evacuation::Start {
+        group: name("vn-1"),
+        plan: evacuation::Plan::Drain { to: None },
+        accept_differences: false,
+        tenants: Vec::new(),
+        options: Some(options),
+        measured_bytes: [(tenant(1), 200_000_000)].into(),
+    })
+}
+
+fn import(world: &TestCluster, mode: SwitchMode) -> backup::Command {
+    backup::Command::Import(Box::new(Import {
+        create: world.order(9, "imported", "eu", None),
+        schema_version: None,
+        accept_differences: false,
+        follow: Some(mode),
+    }))
+}
+
+/// Commands of earlier releases, with the fields that online moves added.
+pub fn grown_commands() -> Vec<(&'static str, Command)> {
+    let mut world = archiving();
+    let moving = backup::Command::Move(order(OperationId::from_random(2), EVERY_OPTION));
+    let mut commands = vec![
+        ("Backup.Move.options", Command::Backup(moving)),
+        ("Backup.Evacuate.options", Command::Backup(drain(EVERY_OPTION))),
+        ("Backup.Import.follow", Command::Backup(import(&world, SwitchMode::Now))),
+    ];
+    let id = start(&mut world, AUTOMATIC).unwrap();
+    for (file, goal) in [
+        ("ReportStep.MovePlanned", Goal::PlanMove),
+        ("ReportStep.ChangesPublished", Goal::PublishChanges),
+        ("ReportStep.BackupTaken.slot_lsn", Goal::TakeBackup),
+    ] {
+        world.run_until(&id, goal);
+        commands.push((file, Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap())));
+    }
+    commands
+}
+
+fn start(world: &mut TestCluster, options: Options) -> Result<OperationId, Refusal> {
+    world.start(|operation| backup::Command::Move(order(operation, options)))
+}
+
+fn following(options: Options) -> (TestCluster, OperationId) {
+    let mut world = archiving();
+    let id = start(&mut world, options).unwrap();
+    world.run_until(&id, Goal::FollowChanges);
+    (world, id)
+}
+
+fn hold_order(world: &TestCluster, id: &OperationId, hold: bool) -> SetHold {
+    let report = world.report_of(id, Outcome::Done).unwrap();
+    SetHold {
+        agent: report.agent,
+        operation: report.operation,
+        step: report.step,
+        attempt: report.attempt,
+        epoch: report.epoch,
+        hold,
+    }
+}
+
+fn set_hold(world: &mut TestCluster, id: &OperationId, hold: bool) -> Applied {
+    let order = hold_order(world, id, hold);
+    let applied = world.say(Command::Backup(backup::Command::SetMoveHold(order)));
+    assert_eq!(applied.outcome.as_ref().err(), None);
+    applied
+}
+
+fn step(world: &mut TestCluster, id: &OperationId, outcome: Outcome) -> Applied {
+    let applied = world.say_report(world.step_report(id, outcome).unwrap());
+    assert_eq!(applied.outcome.as_ref().err(), None);
+    applied
+}
+
+fn resolution(world: &TestCluster) -> Resolution {
+    resolve::of(&world.state, &world.state.tenants[&tenant(1)])
+}
+
+/// The resolution that watchers get with a change.
+fn watched(applied: &Applied) -> &Resolution {
+    let resolved = applied.events.iter().find_map(|event| match event {
+        Event::Resolves(resolution) if resolution.tenant == tenant(1) => Some(&**resolution),
+        _ => None,
+    });
+    resolved.expect("watchers get no new resolution")
+}
+
+fn waits_for(world: &TestCluster, id: &OperationId) -> String {
+    switch::waits_for(&world.state, world.op(id), Stamp(world.now)).unwrap_or_default()
+}
+
+fn report_facts(world: &mut TestCluster, agent: &str, change: impl FnOnce(&mut Facts)) {
+    let agent = name(agent);
+    let mut facts = world.state.groups[&agent].members[0].facts.clone();
+    change(&mut facts);
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+}
+
+/// Both agents send heartbeats, and list the open attempt.
+fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) -> AgentLiveness {
+    let report = world.report_of(id, Outcome::Done).unwrap();
+    let mut liveness = world.liveness_of(&["vn-1", "vn-2"]);
+    liveness.agents.get_mut(&report.agent).unwrap().progress = vec![Progress {
+        operation: report.operation,
+        step: report.step,
+        attempt: report.attempt,
+        direction: report.direction,
+        done: 1,
+        total: 0,
+        unit: String::new(),
+        note: String::new(),
+        transfer_port: 0,
+        transfer_host: String::new(),
+        moving: moving.map(Box::new),
+    }];
+    liveness
+}
+
+/// One round of the leader's controller. Returns its last change.
+fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
+    let mut last = None;
+    for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
+        last = Some(world.say_as(Actor::Pilot, Command::TimeoutStep(timeout)));
+    }
+    last
+}
+
+fn due_for_tenant(world: &TestCluster) -> Vec<(Kind, String)> {
+    let due = schedule::plan(&world.state, &world.liveness_of(&["vn-1", "vn-2"]), Stamp(world.now));
+    let own = due.into_iter().filter(|due| due.tenant == tenant(1));
+    own.map(|due| (due.kind, due.group.to_string())).collect()
+}
+
+fn start_scheduled_backup(world: &mut TestCluster) -> OperationId {
+    let due = schedule::Due { kind: Kind::Backup, tenant: tenant(1), group: name("vn-1") };
+    world.start(|operation| due.command(operation)).unwrap()
+}
+
+#[test]
+fn clients_are_held_only_from_the_hold_to_the_switch() {
+    let (mut world, id) = following(AUTOMATIC);
+    let before = resolution(&world);
+    let known = online::of(world.op(&id)).unwrap();
+    assert!(before.serves() && known.start_lsn == SLOT_LSN && known.verifier.is_empty());
+
+    let held = watched(&set_hold(&mut world, &id, true)).clone();
+    assert!(!held.serves() && held.is_switching() && held.is_changing_primary());
+    assert_eq!((held.epoch, held.number), (before.epoch, before.number));
+    assert!(held.modified > before.modified);
+    assert!(watched(&set_hold(&mut world, &id, false)).serves());
+
+    world.now += 5_000;
+    set_hold(&mut world, &id, true);
+    world.now += 300;
+    step(&mut world, &id, Outcome::Done);
+    assert!(resolution(&world).is_switching());
+    world.now += 200;
+    let switched = watched(&step(&mut world, &id, Outcome::Done)).clone();
+    assert!(switched.serves() && !switched.is_switching());
+    assert_eq!((switched.group, switched.number), (name("vn-2"), before.number.next()));
+    assert_eq!(online::of(world.op(&id)).unwrap().paused_ms(), Some(500));
+    assert_refused(world.cancel(&id).outcome, "move it back");
+    assert_eq!(world.finish(&id), Status::Done);
+}
+
+#[test]
+fn a_step_without_its_result_is_refused() {
+    let mut world = archiving();
+    let id = start(&mut world, AUTOMATIC).unwrap();
+    for goal in [Goal::PlanMove, Goal::PublishChanges, Goal::TakeBackup] {
+        world.run_until(&id, goal);
+        let mut report = world.step_report(&id, Outcome::Done).unwrap();
+        match &mut report.result {
+            Some(StepResult::BackupTaken(taken)) => taken.slot_lsn = 0,
+            other => *other = None,
+        }
+        assert_refused(world.say_report(report).outcome, "is required");
+    }
+    assert_eq!(online::of(world.op(&id)).unwrap().verifier, VERIFIER);
+}
+
+#[test]
+fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
+    fn external_with(world: &mut TestCluster, group: &str) {
+        world.state.external_groups.insert(name(group), ExternalGroup::default());
+        report_facts(world, group, |facts| facts.external = external::facts().external);
+    }
+    type Cause = fn(&mut TestCluster);
+    let causes: [(Cause, &str); 5] = [
+        (
+            |world| report_facts(world, "vn-1", |facts| facts.steps.retain(|step| step != "follow_changes")),
+            "agent vn-1",
+        ),
+        (
+            |world| report_facts(world, "vn-2", |facts| facts.steps.retain(|step| step != "finish_copy")),
+            "agent vn-2",
+        ),
+        (
+            |world| {
+                let level = SettingStatus {
+                    state: SettingState::Applied,
+                    running: "replica".into(),
+                    message: String::new(),
+                };
+                report_facts(world, "vn-1", |facts| {
+                    facts.config.get_or_insert_default().settings.insert("wal_level".into(), level);
+                });
+            },
+            "wal_level = replica",
+        ),
+        (|world| external_with(world, "vn-1"), "logical decoding"),
+        (|world| external_with(world, "vn-2"), "session_replication_role"),
+    ];
+    for (cause, obstacle) in causes {
+        let mut world = archiving();
+        cause(&mut world);
+        assert_refused(start(&mut world, MANUAL), obstacle);
+        let limit = |ms| Options { max_pause_ms: Some(ms), ..AUTOMATIC };
+        assert_refused(start(&mut world, limit(1_500)), "about 25 s, and the limit is 1.5 s");
+        let id = start(&mut world, limit(25_000)).unwrap();
+        let plan = online::of(world.op(&id)).unwrap().plan.clone().unwrap();
+        assert!(plan.obstacles.len() == 1 && plan.obstacles[0].contains(obstacle), "{plan:?}");
+        assert!(world.op(&id).step(Goal::FreezeWrites).is_some());
+        assert_eq!(world.finish(&id), Status::Done);
+    }
+}
+
+#[test]
+fn a_limit_refuses_an_offline_move_of_unknown_length() {
+    let mut world = archiving();
+    let options = Options { offline: true, max_pause_ms: Some(HOUR), ..AUTOMATIC };
+    let unmeasured = |operation| {
+        backup::Command::Move(move_tenant::Start { measured_bytes: None, ..order(operation, options) })
+    };
+    assert_refused(world.start(unmeasured), "not known");
+    let both = Options { offline: true, ..MANUAL };
+    assert_refused(start(&mut world, both), "manual switch");
+    world.back_up(1);
+    world.start(unmeasured).unwrap();
+}
+
+#[test]
+fn the_plan_decides_between_online_offline_and_failure() {
+    let limit = Options { max_pause_ms: Some(1_000), ..AUTOMATIC };
+    let online_only = Options { online_only: true, ..AUTOMATIC };
+    for (options, has_obstacle, pause_ms, expected) in [
+        (online_only, false, 900, Ok(Goal::FollowChanges)),
+        (online_only, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
+        (limit, false, 900, Ok(Goal::FollowChanges)),
+        (limit, false, 1_100, Err(plan::PAUSE_TOO_LONG)),
+        (AUTOMATIC, true, 0, Ok(Goal::FreezeWrites)),
+        (limit, true, 0, Err(plan::PAUSE_TOO_LONG)),
+        (MANUAL, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
+    ] {
+        let mut world = archiving();
+        let id = start(&mut world, options).unwrap();
+        let plan = Plan {
+            obstacles: Vec::from_iter(has_obstacle.then(|| "no free slot".to_owned())),
+            database_bytes: 8_000,
+            expected_pause_ms: pause_ms,
+            ..Plan::default()
+        };
+        let report = Report {
+            result: Some(StepResult::MovePlanned(plan.clone())),
+            ..world.step_report(&id, Outcome::Done).unwrap()
+        };
+        world.say_report(report).outcome.unwrap();
+        assert_eq!(online::of(world.op(&id)).unwrap().plan, Some(plan));
+        match expected {
+            Ok(goal) => {
+                world.run_until(&id, goal);
+                assert_eq!(world.finish(&id), Status::Done);
+                let (_, backup) = move_back::source(&world.state, &tenant(1)).unwrap();
+                assert_eq!(backup.at.id, BackupId::of(&id));
+            }
+            Err(code) => {
+                let ended = world.op(&id);
+                assert_eq!((ended.status, ended.reason.as_str()), (Status::Undone, code));
+                assert_eq!(ended.detail.contains("no free slot"), has_obstacle);
+                assert!(!world.state.backups.contains_key(&tenant(1)), "no backup has failed");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_plan_locks_nothing_and_stops_no_backup() {
+    let mut world = archiving();
+    let backup = start_scheduled_backup(&mut world);
+    let id = world.start(|operation| backup::Command::PlanMove(order(operation, AUTOMATIC))).unwrap();
+    assert!(world.op(&backup).is_running(Goal::TakeBackup) && world.op(&id).is_running(Goal::PlanMove));
+    assert_eq!(world.finish(&backup), Status::Done);
+    let moving = start(&mut world, AUTOMATIC).unwrap();
+    assert_eq!(world.op(&moving).status, Status::Running);
+    assert_eq!(world.finish(&id), Status::Done);
+    let known = online::of(world.op(&id)).unwrap();
+    assert_eq!(known.plan.as_ref().unwrap().expected_pause_ms, 400);
+}
+
+#[test]
+fn the_switch_waits_for_its_window_or_its_operator() {
+    for (switch_mode, expected) in [
+        (SwitchMode::Automatic, "maintenance window"),
+        (SwitchMode::Manual, "reeve tenant switch cho-ray"),
+        (SwitchMode::Now, ""),
+    ] {
+        let (mut world, id) = following(Options { switch_mode, ..AUTOMATIC });
+        let window = Window::parse("02:00-03:00").unwrap();
+        world.say(set_policy("vn-1", vec![Edit::Window(Some(window))])).outcome.unwrap();
+        assert!(waits_for(&world, &id).contains(expected));
+        set_hold(&mut world, &id, true);
+        assert_eq!(resolution(&world).is_switching(), expected.is_empty());
+        set_hold(&mut world, &id, false);
+
+        world.now = 3 * HOUR - 1;
+        set_hold(&mut world, &id, true);
+        world.now += 1_000;
+        // A switch that has begun goes on when its window ends.
+        assert_eq!(waits_for(&world, &id).is_empty(), switch_mode != SwitchMode::Manual);
+        set_hold(&mut world, &id, false);
+
+        world.backup(switch_request(true)).unwrap();
+        assert!(online::of(world.op(&id)).unwrap().is_switch_forced);
+        assert_eq!(waits_for(&world, &id), "");
+        world.up("vn-2", false);
+        assert_eq!(waits_for(&world, &id), "the primary of group vn-2");
+        world.cancel(&id);
+        assert_refused(world.backup(switch_request(false)), "no online move");
+    }
+}
+
+#[test]
+fn only_the_open_attempt_can_hold() {
+    let (mut world, id) = following(AUTOMATIC);
+    let earlier = hold_order(&world, &id, true);
+    step(&mut world, &id, Outcome::Retry);
+    let open = hold_order(&world, &id, true);
+    let of_target = SetHold { agent: name("vn-2"), ..open.clone() };
+    let of_other_epoch = SetHold { epoch: open.epoch.next(), ..open };
+    for order in [earlier, of_target, of_other_epoch] {
+        assert_refused(world.backup(backup::Command::SetMoveHold(order)), "is not open");
+    }
+    assert!(resolution(&world).serves());
+}
+
+#[test]
+fn the_hold_ends_however_the_pause_ends() {
+    type Exit = fn(&mut TestCluster, &OperationId) -> Applied;
+    let exits: [(Exit, Status, &str); 8] = [
+        (|world, id| step(world, id, Outcome::Retry), Status::Running, ""),
+        (|world, id| step(world, id, Outcome::Failed), Status::Undoing, "42P01"),
+        (|world, id| world.cancel(id), Status::Undoing, "CANCELLED"),
+        (
+            |world, id| {
+                world.now += 9_000;
+                set_hold(world, id, true);
+                world.now += 9_000;
+                assert!(supervise(world, &AgentLiveness::default()).is_none());
+                world.now += 1_000;
+                supervise(world, &AgentLiveness::default()).unwrap()
+            },
+            Status::Running,
+            "",
+        ),
+        (
+            |world, id| {
+                step(world, id, Outcome::Done);
+                world.now += 60_000;
+                let liveness = at_work(world, id, None);
+                assert!(supervise(world, &liveness).is_none());
+                world.now += 6_000;
+                supervise(world, &liveness).unwrap()
+            },
+            Status::Undoing,
+            switch::SWITCH_FAILED,
+        ),
+        (
+            |world, id| {
+                step(world, id, Outcome::Done);
+                assert_eq!(world.op(id).step(Goal::FinishCopy).unwrap().timeout_ms, 15_000);
+                step(world, id, Outcome::Retry);
+                assert!(resolution(world).is_switching());
+                world.now += 15_000;
+                step(world, id, Outcome::Retry)
+            },
+            Status::Undoing,
+            "42P01",
+        ),
+        (
+            |world, id| {
+                step(world, id, Outcome::Done);
+                world.state.groups[&name("vn-1")].epoch.0 += 1;
+                step(world, id, Outcome::Done)
+            },
+            Status::Undoing,
+            switch::MOVE_GAP,
+        ),
+        (
+            |world, id| {
+                step(world, id, Outcome::Done);
+                world.state.groups[&name("vn-2")].epoch.0 += 1;
+                step(world, id, Outcome::Done)
+            },
+            Status::Undoing,
+            switch::SWITCH_FAILED,
+        ),
+    ];
+    for (case, (exit, status, reason)) in exits.into_iter().enumerate() {
+        let (mut world, id) = following(AUTOMATIC);
+        set_hold(&mut world, &id, true);
+        let applied = exit(&mut world, &id);
+        let resolved = watched(&applied);
+        assert!(resolved.serves() && resolved.group == name("vn-1"), "{case}");
+        assert_eq!((world.op(&id).status, world.op(&id).reason.as_str()), (status, reason), "{case}");
+    }
+}
+
+#[test]
+fn undo_frees_the_source_before_it_needs_the_target() {
+    let (mut world, id) = following(AUTOMATIC);
+    step(&mut world, &id, Outcome::Done);
+    world.cancel(&id).outcome.unwrap();
+    for goal in [Goal::FollowChanges, Goal::TakeBackup, Goal::PublishChanges] {
+        let (open, direction) = world.op(&id).open_step().unwrap();
+        let source = StepAssignee::Agent(name("vn-1"));
+        assert_eq!((open.goal, direction, &open.addressee), (goal, Direction::Undo, &source));
+        step(&mut world, &id, Outcome::Done);
+    }
+    // The target stays down.
+    world.now += 2 * DAY;
+    assert_eq!(due_for_tenant(&world), [(Kind::Backup, "vn-1".to_owned())]);
+    assert_eq!(world.finish(&id), Status::Undone);
+    assert!(move_back::source(&world.state, &tenant(1)).is_none());
+}
+
+#[test]
+fn following_outlasts_restarts_and_an_outage_of_the_target_but_not_a_lasting_error() {
+    let (mut world, id) = following(MANUAL);
+    for _ in 0..100 {
+        world.now += HOUR;
+        step(&mut world, &id, Outcome::Retry);
+    }
+    world.up("vn-2", false);
+    for _ in 0..100 {
+        step(&mut world, &id, Outcome::Retry);
+    }
+    let open = world.op(&id).step(Goal::FollowChanges).unwrap();
+    assert_eq!((open.state, open.started), (StepState::Open, Some(Stamp(world.now + 8_000))));
+    world.up("vn-2", true);
+    for _ in 0..20 {
+        if world.op(&id).is_running(Goal::FollowChanges) {
+            step(&mut world, &id, Outcome::Retry);
+        }
+    }
+    assert_eq!(world.op(&id).status, Status::Undoing);
+}
+
+#[test]
+fn backups_go_on_while_a_move_follows_and_only_scheduled_ones_give_way() {
+    let (mut world, id) = following(AUTOMATIC);
+    world.now += 60 * DAY;
+    let drill = world.start_verify(1, None, true);
+    assert_eq!(due_for_tenant(&world), [(Kind::Backup, "vn-1".to_owned())]);
+    let manual = world.start_backup(1).unwrap();
+    assert!(waits_for(&world, &id).contains(manual.as_str()));
+    assert_eq!(world.finish(&manual), Status::Done);
+
+    let scheduled = start_scheduled_backup(&mut world);
+    assert!(world.op(&scheduled).is_running(Goal::TakeBackup));
+    set_hold(&mut world, &id, true);
+    world.run_until(&id, Goal::UnpublishChanges);
+    assert_eq!(world.op(&scheduled).reason, "PREEMPTED");
+    assert_eq!(world.finish(&scheduled), Status::Undone);
+    assert_eq!(world.op(&drill).status, Status::Queued);
+}
+
+#[test]
+fn a_following_move_leaves_its_server_to_other_operations() {
+    let (mut world, _) = following(MANUAL);
+    world.limit(1, 1);
+    let deletion = world.start_delete(2, true).unwrap();
+    assert_eq!(world.op(&deletion).status, Status::Running);
+}
+
+#[test]
+fn the_sources_last_backup_allows_a_move_back_and_the_target_still_needs_its_own() {
+    let (mut world, id) = following(AUTOMATIC);
+    world.now += HOUR;
+    let closed = Stamp(world.now);
+    world.run_until(&id, Goal::UnpublishChanges);
+    let on_target = [(Kind::Backup, "vn-2".to_owned())];
+    assert_eq!(due_for_tenant(&world), on_target);
+    world.now += HOUR;
+    assert_eq!(world.finish(&id), Status::Done);
+    assert_eq!(due_for_tenant(&world), on_target);
+    let (_, backup) = move_back::source(&world.state, &tenant(1)).unwrap();
+    assert_eq!((&backup.at.id, backup.data_time), (&BackupId::of(&id), closed));
+    assert_eq!(world.catalog(1).backups.len(), 2);
+    assert_eq!(world.catalog(1).departures[0].at, closed);
+}
+
+#[test]
+fn a_failed_last_backup_only_rules_out_a_move_back() {
+    let (mut world, id) = following(AUTOMATIC);
+    world.run_until(&id, Goal::UnpublishChanges);
+    world.run_until(&id, Goal::TakeBackup);
+    let last = world.op(&id).cursor;
+    while world.op(&id).is_running(Goal::TakeBackup) {
+        step(&mut world, &id, Outcome::Retry);
+    }
+    assert_eq!(world.finish(&id), Status::Done);
+    let failed = &world.op(&id).steps[last];
+    assert!(failed.state == StepState::Failed && failed.proof.last().unwrap().contains("move-back"));
+    assert!(move_back::source(&world.state, &tenant(1)).is_none());
+    assert_eq!(world.catalog(1).incomplete[0].id, BackupId::of(&id));
+}
+
+#[test]
+fn a_suspension_carries_over_and_a_leaked_password_gets_advice() {
+    let (mut world, id) = following(MANUAL);
+    let credential = &world.state.tenants[&tenant(1)].credential;
+    let leaked = Rotate {
+        tenant: tenant(1),
+        operation: world.next_operation(),
+        etag: String::new(),
+        next: NextCredential {
+            version: credential.version + 1,
+            slot: credential.active.other(),
+            sealed: sealed("next"),
+        },
+        leaked: true,
+        grace_ms: 60_000,
+        turn: reeve_domain::machine::operation::SchedulingOptions { queue: true, ..Default::default() },
+    };
+    let advice = format!("reeve op cancel {id}");
+    assert_refused(world.say(Command::RotateCredential(leaked)).outcome, &advice);
+    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
+    world.say(suspend).outcome.unwrap();
+    assert_eq!(world.finish(&id), Status::Done);
+    let moved = resolution(&world);
+    assert_eq!((moved.group, moved.status), (name("vn-2"), tenants::Status::Suspended));
+}
+
+#[test]
+fn a_restored_registry_ends_the_hold_and_fences_the_agent() {
+    let (mut world, id) = following(AUTOMATIC);
+    let hold = hold_order(&world, &id, true);
+    set_hold(&mut world, &id, true);
+    let order = registry_restore::Restore {
+        cluster_id: "c-2".into(),
+        api_address: "127.0.0.1:8400".into(),
+        peer_address: "127.0.0.1:8401".into(),
+        admin: ADMIN.into(),
+        salt: [7; 16],
+        reason: String::new(),
+        heard: Vec::new(),
+        audit_keys: Default::default(),
+        seed: [9; 16],
+    };
+    registry_restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
+    assert!(world.op(&id).has_ended() && !resolution(&world).is_switching());
+    assert_refused(switch::followed(&world.state, &hold), "is not open");
+}
+
+#[test]
+fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
+    let (mut world, id) = following(AUTOMATIC);
+    set_hold(&mut world, &id, true);
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    let recover = |operation| {
+        backup::Command::Recover(backup::restore::Recover {
+            tenant: tenant(1),
+            operation,
+            from: name("vn-1"),
+            to: name("vn-2"),
+            from_backup: true,
+            accept_differences: false,
+        })
+    };
+    let recovery = world.start(recover).unwrap();
+    assert!(world.op(&id).has_ended());
+    assert_eq!(world.finish(&recovery), Status::Done);
+    assert!(resolution(&world).serves());
+}
+
+#[test]
+fn a_move_is_stalled_only_if_it_gets_no_closer_to_a_switch_that_is_allowed() {
+    let progress = |phase, remaining_ms, switch_attempts| {
+        Some(MoveProgress { phase: Some(phase), remaining_ms, switch_attempts, ..MoveProgress::default() })
+    };
+    for (options, moving, expected) in [
+        (MANUAL, progress(Phase::Ready, None, 0), ""),
+        (AUTOMATIC, progress(Phase::CatchingUp, Some(HOUR), 0), ""),
+        (AUTOMATIC, progress(Phase::Comparing, None, 0), ""),
+        (MANUAL, progress(Phase::CatchingUp, None, 0), "does not catch up"),
+        (AUTOMATIC, progress(Phase::Switching, None, 3), "cannot switch"),
+        (MANUAL, None, "does not apply changes"),
+    ] {
+        let (world, id) = following(options);
+        let inputs = AlertInputs {
+            liveness: &at_work(&world, &id, moving),
+            stats: &Default::default(),
+            census: &TenantCounts::of(&world.state),
+        };
+        let found = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now));
+        let stalled = found.wrong.into_values().find(|one| one.kind == alert::Kind::MoveStalled);
+        let wanted = (!expected.is_empty()).then(|| format!("{id} of {} {expected}", tenant(1)));
+        assert_eq!(stalled.map(|one| one.detail), wanted);
+    }
+}
+
+#[test]
+fn a_drain_moves_each_tenant_with_its_options() {
+    let mut world = archiving();
+    world.backup(drain(MANUAL)).unwrap();
+    assert_refused(world.backup(drain(AUTOMATIC)), "already");
+    for _ in 0..2 {
+        let advance = |operation| {
+            backup::Command::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation })
+        };
+        let id = world.start(advance).unwrap();
+        let known = online::of(world.op(&id)).unwrap();
+        assert_eq!(known.options, MANUAL);
+        assert_eq!(known.offline_pause_ms, (world.op(&id).tenant == tenant(1)).then_some(25_000));
+        world.run_until(&id, Goal::FollowChanges);
+        assert_eq!(world.finish(&id), Status::Done);
+    }
+    assert_eq!(world.state.databases_in(&name("vn-1")), 0);
+}
+
+#[test]
+fn an_import_that_follows_is_activated_after_its_copy_is_finished() {
+    let mut world = archiving();
+    world.backup(import(&world, SwitchMode::Manual)).unwrap();
+    let id = world.operation(9);
+    world.run_until(&id, Goal::ReceiveChanges);
+    assert_eq!(waits_for(&world, &id), "`reeve tenant switch imported`");
+    let request = switch::Request { tenant: tenant(9), force: false };
+    world.backup(backup::Command::Switch(request)).unwrap();
+    assert_eq!(waits_for(&world, &id), "");
+    world.run_until(&id, Goal::FinishCopy);
+    assert!(world.op(&id).step(Goal::SwapDatabase).is_none());
+    assert_eq!(world.finish(&id), Status::Done);
+    let imported = &world.state.tenants[&tenant(9)];
+    assert_eq!((imported.status, imported.schema.applied), (tenants::Status::Active, LOADED_VERSION));
+}

@@ -1,0 +1,4 @@
+//! Tests of channels and migrations.
+
+pub mod channels;
+pub mod migrations;

@@ -1,0 +1,5 @@
+//! Tests of change streams and webhooks.
+
+pub mod cdc;
+pub mod cdc_edits;
+pub mod webhooks;

@@ -1,0 +1,10 @@
+//! Tests of tenants: claims, counts, locales, passwords, isolation, maintenance and erasure.
+
+pub mod claims;
+pub mod counts;
+pub mod erase;
+pub mod isolation;
+pub mod lineage;
+pub mod locale;
+pub mod maintenance;
+pub mod rotation;

@@ -5,6 +5,7 @@ pub mod audit_segment;
 mod canonical;
 pub mod codec;
 pub mod error;
+pub mod paging;
 mod redacted;
 mod rpc;
 pub mod server_ca;

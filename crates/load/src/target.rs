@@ -8,6 +8,7 @@ use reeve_client::{
 };
 use reeve_pki::{Connector, ExpectedNode, Tuning, channel, connector};
 use reeve_proto::error::reason_name;
+use reeve_proto::paging;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -51,23 +52,18 @@ impl Target {
 
     /// The active tenants that this identity may see.
     pub async fn tenants(&self) -> Result<Vec<v1::Tenant>, Error> {
-        let mut tenants = Vec::new();
-        let mut page_token = String::new();
-        loop {
+        let mut listed = paging::at_least(TENANTS_MAX, |page_token, _| async move {
             let request = v1::ListTenantsRequest {
                 page_size: PAGE,
                 page_token,
                 state: State::Active.into(),
                 ..Default::default()
             };
-            let page = self.api.tenants().list_tenants(request).await?.into_inner();
-            tenants.extend(page.tenants);
-            if page.next_page_token.is_empty() || tenants.len() >= TENANTS_MAX {
-                tenants.truncate(TENANTS_MAX);
-                return Ok(tenants);
-            }
-            page_token = page.next_page_token;
-        }
+            self.api.tenants().list_tenants(request).await
+        })
+        .await?;
+        listed.tenants.truncate(TENANTS_MAX);
+        Ok(listed.tenants)
     }
 }
 

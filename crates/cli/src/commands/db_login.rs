@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use reeve_client::v1::{self, ErrorReason};
+use reeve_proto::paging;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
@@ -148,17 +149,14 @@ pub async fn run(args: DbLogin, session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> {
-    let (mut logins, mut page_token) = (Vec::new(), String::new());
-    loop {
-        let request =
-            session.ask(v1::ListLoginsRequest { page_size: 1_000, page_token, tenant: tenant.clone() });
-        let page = session.api()?.logins().list_logins(request).await?.into_inner();
-        logins.extend(page.logins.into_iter().map(Login::from));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(logins);
-        }
-    }
+    let tenant = &tenant;
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListLoginsRequest { page_size: 1_000, page_token, tenant: tenant.clone() };
+        api.logins().list_logins(session.ask(request)).await
+    })
+    .await?;
+    Ok(listed.logins.into_iter().map(Login::from).collect())
 }
 
 /// Ending one's own login needs no permission, so that is tried first.

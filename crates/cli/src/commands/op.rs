@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1::{self, operation};
+use reeve_proto::paging;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
@@ -154,25 +155,20 @@ pub async fn list(
     state: operation::State,
     limit: usize,
 ) -> Result<(Vec<v1::Operation>, Freshness), Failure> {
-    let mut operations = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let left = limit.saturating_sub(operations.len());
+    let api = session.api()?;
+    let mut listed = paging::at_least(limit, |page_token, missing| async move {
         let request = v1::ListOperationsRequest {
-            page_size: u32::try_from(left.clamp(1, 1000)).unwrap_or(1000),
+            page_size: missing.clamp(1, 1000) as u32,
             page_token,
             tenant: tenant.to_owned(),
             state: state.into(),
             ..Default::default()
         };
-        let answer = session.api()?.operations().list_operations(session.ask(request)).await?.into_inner();
-        operations.extend(answer.operations);
-        page_token = answer.next_page_token;
-        if page_token.is_empty() || operations.len() >= limit {
-            operations.truncate(limit);
-            return Ok((operations, Freshness::of(answer.freshness)));
-        }
-    }
+        api.operations().list_operations(session.ask(request)).await
+    })
+    .await?;
+    listed.operations.truncate(limit);
+    Ok((listed.operations, Freshness::of(listed.freshness)))
 }
 
 /// One operation.

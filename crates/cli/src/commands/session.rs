@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 use reeve_pki::Kind;
+use reeve_proto::paging;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
@@ -58,18 +59,14 @@ pub async fn run(args: SessionArgs, session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let mut sessions = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = session.ask(v1::ListSessionsRequest { page_size: 1000, page_token, read: None });
-        let page = session.api()?.identities().list_sessions(request).await?.into_inner();
-        sessions.extend(page.sessions.into_iter().map(SignIn::from));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            let freshness = Freshness::of(page.freshness);
-            return session.print(&SignIns { sessions, freshness });
-        }
-    }
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListSessionsRequest { page_size: 1000, page_token, read: None };
+        api.identities().list_sessions(session.ask(request)).await
+    })
+    .await?;
+    let sessions = listed.sessions.into_iter().map(SignIn::from).collect();
+    session.print(&SignIns { sessions, freshness: Freshness::of(listed.freshness) })
 }
 
 async fn end(args: End, session: &Session) -> Result<(), Failure> {

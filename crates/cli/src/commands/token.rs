@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1;
 use reeve_convert::time::duration as wire_duration;
+use reeve_proto::paging;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
@@ -104,18 +105,14 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let mut tokens = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = session.ask(v1::ListApiTokensRequest { page_size: 1000, page_token, read: None });
-        let page = session.api()?.identities().list_api_tokens(request).await?.into_inner();
-        tokens.extend(page.api_tokens.into_iter().map(Token::from));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            let freshness = Freshness::of(page.freshness);
-            return session.print(&Tokens { tokens, freshness });
-        }
-    }
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: None };
+        api.identities().list_api_tokens(session.ask(request)).await
+    })
+    .await?;
+    let tokens = listed.api_tokens.into_iter().map(Token::from).collect();
+    session.print(&Tokens { tokens, freshness: Freshness::of(listed.freshness) })
 }
 
 async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {

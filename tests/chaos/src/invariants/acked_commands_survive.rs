@@ -9,6 +9,7 @@ use reeve_client::v1::read_level::Level;
 use reeve_client::v1::tenant::State;
 use reeve_client::v1::{GetClusterRequest, ListOperationsRequest, ListTenantsRequest, ReadLevel};
 use reeve_local::{Fleet, until};
+use reeve_proto::paging;
 
 use super::Mutant;
 use crate::history::{History, TenantAction};
@@ -122,33 +123,25 @@ async fn agreed(fleet: &Fleet) -> Result<Vec<String>> {
 
 async fn tenants(api: &Api) -> Result<BTreeMap<String, Vec<(String, State)>>> {
     let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    let mut page_token = String::new();
-    loop {
-        let request = ListTenantsRequest { page_size: 1000, page_token, ..Default::default() };
-        let page = api.tenants().list_tenants(request).await?.into_inner();
-        for tenant in page.tenants {
-            let state = tenant.state();
-            found.entry(tenant.slug).or_default().push((tenant.id, state));
-        }
-        if page.next_page_token.is_empty() {
-            return Ok(found);
-        }
-        page_token = page.next_page_token;
+    let listed = paging::all(|page_token| async move {
+        api.tenants()
+            .list_tenants(ListTenantsRequest { page_size: 1000, page_token, ..Default::default() })
+            .await
+    });
+    for tenant in listed.await?.tenants {
+        let state = tenant.state();
+        found.entry(tenant.slug).or_default().push((tenant.id, state));
     }
+    Ok(found)
 }
 
 async fn operations(api: &Api) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = ListOperationsRequest { page_size: 1000, page_token, ..Default::default() };
-        let page = api.operations().list_operations(request).await?.into_inner();
-        found.extend(page.operations.into_iter().map(|operation| operation.id));
-        if page.next_page_token.is_empty() {
-            return Ok(found);
-        }
-        page_token = page.next_page_token;
-    }
+    let listed = paging::all(|page_token| async move {
+        api.operations()
+            .list_operations(ListOperationsRequest { page_size: 1000, page_token, ..Default::default() })
+            .await
+    });
+    Ok(listed.await?.operations.into_iter().map(|operation| operation.id).collect())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use self::views::{Alert, Alerts};
 use crate::args::dry_run::DryRunArgs;
@@ -110,24 +111,24 @@ async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
 }
 
 /// All alerts that match, most severe first.
-async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
+async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
     let is_filtered = !request.tenant.is_empty() || !request.group.is_empty();
-    let mut alerts = Alerts::default();
-    request.page_size = 1000;
-    loop {
-        let answer = session.api()?.alerts().list_alerts(session.ask(request.clone())).await?.into_inner();
-        // A registry that sends no messages also ignores the filters.
-        if is_filtered && answer.alerts.iter().any(|alert| alert.message.is_empty()) {
-            return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
-        }
-        alerts.alerts.extend(answer.alerts.into_iter().map(Alert::from));
-        alerts.freshness = Some(Freshness::of(answer.freshness));
-        request.page_token = answer.next_page_token;
-        if request.page_token.is_empty() {
-            alerts.sort();
-            return Ok(alerts);
-        }
+    let request = &request;
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListAlertsRequest { page_size: 1000, page_token, ..request.clone() };
+        api.alerts().list_alerts(session.ask(request)).await
+    })
+    .await?;
+    // A registry that sends no messages also ignores the filters.
+    if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
+        return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
     }
+    let mut alerts = Alerts::default();
+    alerts.alerts.extend(listed.alerts.into_iter().map(Alert::from));
+    alerts.freshness = Some(Freshness::of(listed.freshness));
+    alerts.sort();
+    Ok(alerts)
 }
 
 async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {

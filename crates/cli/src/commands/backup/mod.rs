@@ -10,6 +10,7 @@ mod window;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use crate::args::dry_run::{DryRunArgs, finish};
 use crate::failure::{Exit, Failure, refused};
@@ -179,16 +180,13 @@ pub(crate) fn find(listed: v1::ListBackupsResponse, id: &str) -> Result<v1::Back
 }
 
 async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
-    let (mut tenants, mut page_token) = (Vec::new(), String::new());
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListSummariesRequest { page_size: 1000, page_token, ..Default::default() };
-        let page = session.api()?.backups().list_summaries(session.ask(request)).await?.into_inner();
-        tenants.extend(page.summaries.into_iter().map(views::Summary::from));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
-            let freshness = Freshness::of(page.freshness);
-            return Ok(views::Summaries { tenants, freshness });
-        }
-    }
+        api.backups().list_summaries(session.ask(request)).await
+    })
+    .await?;
+    let mut tenants: Vec<_> = listed.summaries.into_iter().map(views::Summary::from).collect();
+    tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
+    Ok(views::Summaries { tenants, freshness: Freshness::of(listed.freshness) })
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use self::view::{Removed, Status, Stream, Streams};
 use crate::args::dry_run::{self, DryRunArgs};
@@ -170,21 +171,17 @@ async fn get(session: &Session, id: &str) -> Result<v1::Stream, Failure> {
 }
 
 async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::Stream>, Failure> {
-    let (mut streams, mut page_token) = (Vec::new(), String::new());
-    loop {
-        let request = session.ask(v1::ListStreamsRequest {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListStreamsRequest {
             tenant: tenant.to_owned(),
             parent: parent.to_owned(),
             page_size: 100,
             page_token,
-        });
-        let page = session.api()?.cdc().list_streams(request).await?.into_inner();
-        streams.extend(page.streams);
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(streams);
-        }
-    }
+        };
+        api.cdc().list_streams(session.ask(request)).await
+    });
+    Ok(listed.await?.streams)
 }
 
 async fn remove(session: &Session, id: &str, request_id: String, validate_only: bool) -> Result<(), Failure> {

@@ -18,6 +18,7 @@ mod wait;
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 use reeve_domain::group::external::features::Feature;
+use reeve_proto::paging;
 
 use self::views::{Group as Shown, Groups};
 use crate::args::confirm::{Confirmation, confirmed};
@@ -220,16 +221,12 @@ pub async fn all(session: &Session, region: &str) -> Result<Groups, Failure> {
 
 /// The same at a read level.
 pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) -> Result<Groups, Failure> {
-    let mut groups = Vec::new();
-    let mut page_token = String::new();
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListGroupsRequest { page_size: 1000, page_token, region: region.to_owned(), read };
-        let answer = session.api()?.groups().list_groups(session.ask(request)).await?.into_inner();
-        groups.extend(answer.groups.into_iter().map(Into::into));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            let freshness = Freshness::of(answer.freshness);
-            return Ok(Groups { groups, freshness });
-        }
-    }
+        api.groups().list_groups(session.ask(request)).await
+    })
+    .await?;
+    let groups = listed.groups.into_iter().map(Into::into).collect();
+    Ok(Groups { groups, freshness: Freshness::of(listed.freshness) })
 }

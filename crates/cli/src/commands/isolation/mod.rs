@@ -5,6 +5,7 @@ mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1::{self, operation, tenant};
+use reeve_proto::paging;
 use serde::Serialize;
 
 use self::views::{InstanceCheck, Report, Scan, Scans};
@@ -88,9 +89,8 @@ async fn report(args: ReportArgs, session: &Session) -> Result<(), Failure> {
 
 /// What is found, over as many pages as it takes.
 async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failure> {
-    let mut report = Report::default();
-    let mut page_token = String::new();
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListFindingsRequest {
             page_size: 1000,
             page_token,
@@ -99,15 +99,14 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
             include_closed: args.closed,
             ..Default::default()
         };
-        let answer = session.api()?.databases().list_findings(session.ask(request)).await?.into_inner();
-        report.findings.extend(answer.findings.into_iter().map(Into::into));
-        report.audited = answer.audited.into_iter().map(Into::into).collect();
-        report.freshness = Some(Freshness::of(answer.freshness));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            return Ok(report);
-        }
-    }
+        api.databases().list_findings(session.ask(request)).await
+    })
+    .await?;
+    let mut report = Report::default();
+    report.findings.extend(listed.findings.into_iter().map(Into::into));
+    report.audited = listed.audited.into_iter().map(Into::into).collect();
+    report.freshness = Some(Freshness::of(listed.freshness));
+    Ok(report)
 }
 
 /// Whether a round of the audit ended there lately.

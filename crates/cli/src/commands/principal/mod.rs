@@ -4,6 +4,7 @@ mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use self::views::{CurrentPrincipal, Principal as Shown, Principals, Revoked};
 use crate::args::confirm::{Confirmation, confirmed};
@@ -106,18 +107,14 @@ pub async fn whoami(session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<Principals, Failure> {
-    let mut principals = Vec::new();
-    let mut page_token = String::new();
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListPrincipalsRequest { page_size: 1000, page_token, ..Default::default() };
-        let answer = session.api()?.access().list_principals(session.ask(request)).await?.into_inner();
-        principals.extend(answer.principals.into_iter().map(Shown::from));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            let freshness = Freshness::of(answer.freshness);
-            return Ok(Principals { principals, freshness });
-        }
-    }
+        api.access().list_principals(session.ask(request)).await
+    })
+    .await?;
+    let principals = listed.principals.into_iter().map(Shown::from).collect();
+    Ok(Principals { principals, freshness: Freshness::of(listed.freshness) })
 }
 
 /// The id of the one principal that a name stands for.

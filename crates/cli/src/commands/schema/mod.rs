@@ -18,6 +18,7 @@ pub(crate) use show::words_of;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
@@ -70,18 +71,14 @@ pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
 }
 
 async fn ls(session: &Session) -> Result<(), Failure> {
-    let (mut schemas, mut page_token) = (Vec::new(), String::new());
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListSchemasRequest { page_size: 1000, page_token, ..Default::default() };
-        let response = session.api()?.schemas().list_schemas(session.ask(request)).await?;
-        let response = response.into_inner();
-        schemas.extend(response.schemas.into_iter().map(Summary::from));
-        page_token = response.next_page_token;
-        if page_token.is_empty() {
-            let freshness = Freshness::of(response.freshness);
-            return session.print(&Channels { schemas, freshness });
-        }
-    }
+        api.schemas().list_schemas(session.ask(request)).await
+    })
+    .await?;
+    let schemas = listed.schemas.into_iter().map(Summary::from).collect();
+    session.print(&Channels { schemas, freshness: Freshness::of(listed.freshness) })
 }
 
 async fn delete(

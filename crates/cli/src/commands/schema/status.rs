@@ -3,6 +3,7 @@
 use clap::Args;
 use reeve_client::v1;
 use reeve_client::v1::get_schema_status_request::Listed;
+use reeve_proto::paging;
 use serde::Serialize;
 
 use super::Versions;
@@ -67,19 +68,23 @@ pub(super) async fn page(
 /// The same with every page of tenants.
 pub(super) async fn list(
     session: &Session,
-    mut request: v1::GetSchemaStatusRequest,
+    request: v1::GetSchemaStatusRequest,
     listed: Listed,
 ) -> Result<v1::GetSchemaStatusResponse, Failure> {
-    let mut tenants = Vec::new();
-    loop {
-        let mut status = page(session, request.clone(), listed, 200).await?;
-        tenants.append(&mut status.tenants);
-        if status.next_page_token.is_empty() {
-            tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
-            return Ok(v1::GetSchemaStatusResponse { tenants, ..status });
-        }
-        request.page_token = status.next_page_token;
-    }
+    let request = &request;
+    let api = session.api()?;
+    let mut status = paging::all(|page_token| async move {
+        let request = v1::GetSchemaStatusRequest {
+            listed: listed.into(),
+            page_size: 200,
+            page_token,
+            ..request.clone()
+        };
+        api.migrations().get_schema_status(session.ask(request)).await
+    })
+    .await?;
+    status.tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
+    Ok(status)
 }
 
 /// Where one tenant's schema is.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_proto::paging;
 
 use self::views::Secrets;
 use crate::args::dry_run::DryRunArgs;
@@ -92,24 +93,22 @@ async fn rotate(args: RotateArgs, session: &Session) -> Result<(), Failure> {
 }
 
 async fn age(args: AgeArgs, session: &Session) -> Result<(), Failure> {
-    let mut secrets = Secrets::default();
-    let mut page_token = String::new();
-    loop {
+    let (tenant, include_clients) = (&args.tenant, args.clients);
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListCredentialsRequest {
             page_size: 1000,
             page_token,
-            tenant: args.tenant.clone().unwrap_or_default(),
-            include_clients: args.clients,
+            tenant: tenant.clone().unwrap_or_default(),
+            include_clients,
             ..Default::default()
         };
-        let answer = session.api()?.databases().list_credentials(session.ask(request)).await?.into_inner();
-        secrets.take(answer.credentials);
-        secrets.freshness = Some(Freshness::of(answer.freshness));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            break;
-        }
-    }
+        api.databases().list_credentials(session.ask(request)).await
+    })
+    .await?;
+    let mut secrets = Secrets::default();
+    secrets.take(listed.credentials);
+    secrets.freshness = Some(Freshness::of(listed.freshness));
     secrets.sort();
     session.print(&secrets)
 }

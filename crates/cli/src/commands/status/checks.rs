@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use jiff::Timestamp;
 use reeve_client::v1::tenant_overview::Health;
 use reeve_client::v1::{self, alert::Severity, maintenance, operation, rollout, tenant};
+use reeve_proto::paging;
 
 use super::report::Finding;
 use crate::commands::cluster::check::alarms::{Alarm, Level, alarms};
@@ -45,16 +46,13 @@ fn of_alarms(all: Vec<Alarm>) -> Vec<Finding> {
 }
 
 pub async fn alerts(session: &Session) -> Found {
-    let (mut open, mut page_token) = (Vec::new(), String::new());
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListAlertsRequest { page_size: 1000, page_token, ..Default::default() };
-        let page = session.api()?.alerts().list_alerts(session.ask(request)).await?.into_inner();
-        open.extend(page.alerts.iter().map(of_alert));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(shorten(open, "reeve alert ls"));
-        }
-    }
+        api.alerts().list_alerts(session.ask(request)).await
+    })
+    .await?;
+    Ok(shorten(listed.alerts.iter().map(of_alert).collect(), "reeve alert ls"))
 }
 
 fn of_alert(alert: &v1::Alert) -> Finding {

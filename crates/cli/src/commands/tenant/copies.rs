@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args};
 use reeve_client::v1;
 use reeve_convert::time::duration;
 use reeve_domain::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use reeve_proto::paging;
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
@@ -134,18 +135,15 @@ impl Show for Copies {
 }
 
 pub async fn list(session: &Session) -> Result<(), Failure> {
-    let (mut copies, mut page_token) = (Vec::new(), String::new());
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListCopiesRequest { page_size: 1000, page_token, read: None };
-        let page = session.api()?.masks().list_copies(session.ask(request)).await;
-        let page = page.map_err(refused("the copies cannot be listed"))?.into_inner();
-        copies.extend(page.copies.into_iter().map(TenantCopy::from));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            copies.sort_by(|a, b| a.slug.cmp(&b.slug));
-            return session.print(&Copies { copies });
-        }
-    }
+        api.masks().list_copies(session.ask(request)).await
+    });
+    let listed = listed.await.map_err(refused("the copies cannot be listed"))?;
+    let mut copies: Vec<_> = listed.copies.into_iter().map(TenantCopy::from).collect();
+    copies.sort_by(|a, b| a.slug.cmp(&b.slug));
+    session.print(&Copies { copies })
 }
 
 pub async fn expire(args: Expire, session: &Session) -> Result<(), Failure> {

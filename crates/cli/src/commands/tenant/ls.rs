@@ -3,6 +3,7 @@
 use clap::{Args, ValueEnum};
 use reeve_client::v1::list_tenants_request::Order;
 use reeve_client::v1::{self, tenant, tenant_overview};
+use reeve_proto::paging;
 
 use super::views::overview::Overviews;
 use super::views::{Tenant, Tenants};
@@ -155,24 +156,19 @@ pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
 /// Joins the pages of a list, up to `limit` tenants. The result has a page token if there are more.
 pub async fn fetch(
     session: &Session,
-    mut request: v1::ListTenantsRequest,
+    request: v1::ListTenantsRequest,
     limit: usize,
 ) -> Result<v1::ListTenantsResponse, Failure> {
-    let mut all = v1::ListTenantsResponse::default();
-    loop {
-        request.page_size = (limit - all.tenants.len()).min(PAGE_SIZE) as u32;
-        let mut client = session.api()?.tenants();
-        let page = client.list_tenants(session.ask(request.clone())).await?.into_inner();
-        // An older registry ignores the fields that it does not know.
-        if request.with_overviews && page.overviews.len() != page.tenants.len() {
-            return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
-        }
-        all.tenants.extend(page.tenants);
-        all.overviews.extend(page.overviews);
-        (all.freshness, all.next_page_token) = (page.freshness, page.next_page_token);
-        if all.next_page_token.is_empty() || all.tenants.len() >= limit {
-            return Ok(all);
-        }
-        request.page_token.clone_from(&all.next_page_token);
+    let (api, request) = (session.api()?, &request);
+    let all = paging::at_least(limit, |page_token, missing| async move {
+        let page_size = missing.min(PAGE_SIZE) as u32;
+        let request = v1::ListTenantsRequest { page_size, page_token, ..request.clone() };
+        api.tenants().list_tenants(session.ask(request)).await
+    })
+    .await?;
+    // An older registry ignores the fields that it does not know.
+    if request.with_overviews && all.overviews.len() != all.tenants.len() {
+        return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
     }
+    Ok(all)
 }

@@ -1,5 +1,6 @@
 //! Edits a person, revokes a principal or a token, or ends a session.
 
+use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
@@ -135,18 +136,13 @@ impl Change for RevokeToken {
 /// The named token's expiry, or empty if there is no such token. Tokens have no id, so the expiry distinguishes this
 /// one from an earlier token of the same name.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
-    let mut client = IdentityServiceClient::new(visit.channel());
-    let mut page_token = String::new();
-    loop {
+    let listed = paging::all(|page_token| async move {
         let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };
-        let page = client.list_api_tokens(read(request)).await?.into_inner();
-        let found = page.api_tokens.iter().find(|token| token.name == visit.target());
-        if found.is_some() || page.next_page_token.is_empty() {
-            let expiry = found.and_then(|token| token.expire_time);
-            return Ok(expiry.map(|time| time.to_string()).unwrap_or_default());
-        }
-        page_token = page.next_page_token;
-    }
+        IdentityServiceClient::new(visit.channel()).list_api_tokens(read(request)).await
+    })
+    .await?;
+    let found = listed.api_tokens.iter().find(|token| token.name == visit.target());
+    Ok(found.and_then(|token| token.expire_time).map(|time| time.to_string()).unwrap_or_default())
 }
 
 pub(super) struct RevokeEnrollmentToken;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use reeve_domain::access::role::Action;
+use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
@@ -28,18 +29,13 @@ pub(super) fn are_visible(visit: &Visit) -> bool {
 }
 
 /// All matching alerts: open before resolved, then critical first, then newest first.
-pub async fn list(visit: &Visit, mut request: v1::ListAlertsRequest) -> Result<Vec<v1::Alert>, Status> {
-    let mut client = AlertServiceClient::new(visit.channel());
-    let mut alerts = Vec::new();
-    (request.page_size, request.read) = (1000, local());
-    loop {
-        let page = client.list_alerts(read(request.clone())).await?.into_inner();
-        alerts.extend(page.alerts);
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            break;
-        }
-    }
+pub async fn list(visit: &Visit, request: v1::ListAlertsRequest) -> Result<Vec<v1::Alert>, Status> {
+    let request = &request;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListAlertsRequest { page_size: 1000, page_token, read: local(), ..request.clone() };
+        AlertServiceClient::new(visit.channel()).list_alerts(read(request)).await
+    });
+    let mut alerts = listed.await?.alerts;
     alerts.sort_by_key(|alert| match alert.resolve_time {
         None => Reverse((true, alert.severity, alert.raise_time.map(|time| time.seconds))),
         Some(resolved) => Reverse((false, 0, Some(resolved.seconds))),

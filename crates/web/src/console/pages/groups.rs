@@ -6,6 +6,7 @@ use futures::future::join_all;
 use reeve_convert::time;
 use reeve_domain::access::role::Action;
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
+use reeve_proto::paging;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};
@@ -63,15 +64,9 @@ async fn list(
 }
 
 pub async fn list_all(visit: &Visit) -> Result<Vec<v1::Group>, Status> {
-    let (mut groups, mut token) = (Vec::new(), String::new());
-    loop {
-        let page = list(visit, "", 1000, &token).await?;
-        groups.extend(page.groups);
-        token = page.next_page_token;
-        if token.is_empty() {
-            return Ok(groups);
-        }
-    }
+    let listed =
+        paging::all(|token| async move { list(visit, "", 1000, &token).await.map(tonic::Response::new) });
+    Ok(listed.await?.groups)
 }
 
 /// The regions, for a select field.

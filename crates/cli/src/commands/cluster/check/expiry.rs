@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, v1};
 use reeve_pki::ca::PERSON_TTL;
+use reeve_proto::paging;
 
 use super::alarms::{Alarm, Level, length};
 use crate::commands::cluster::node_status;
@@ -32,22 +33,18 @@ pub enum Kind {
 pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     let own = Holder::own(&session.endpoints()?.1);
     let mut holders: Vec<Holder> = is_enrolled(&own.id).then_some(own).into_iter().collect();
-    let mut page_token = String::new();
-    loop {
+    let api = session.api()?;
+    let listed = paging::all(|page_token| async move {
         let request =
             v1::ListPrincipalsRequest { page_size: 1_000, page_token, read: node_status::stale().read };
-        let listed = session.api()?.access().list_principals(session.ask(request)).await;
-        let page = match listed.map_err(Failure::from) {
-            Ok(page) => page.into_inner(),
-            Err(failure) if failure.exit == Exit::Auth => return Ok(holders),
-            Err(failure) => return Err(failure),
-        };
-        holders.extend(page.principals.into_iter().filter_map(Holder::of));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(holders);
-        }
+        api.access().list_principals(session.ask(request)).await
+    });
+    match listed.await.map_err(Failure::from) {
+        Ok(listed) => holders.extend(listed.principals.into_iter().filter_map(Holder::of)),
+        Err(failure) if failure.exit == Exit::Auth => {}
+        Err(failure) => return Err(failure),
     }
+    Ok(holders)
 }
 
 /// Sessions and API tokens are meant to expire.

@@ -15,6 +15,7 @@ pub mod freeze;
 pub mod identifiers;
 pub mod integrity;
 pub mod isolation;
+pub mod libpq;
 pub mod logins;
 pub mod maintenance;
 pub mod marks;

@@ -4,11 +4,10 @@
 
 use std::path::PathBuf;
 
-use percent_encoding::percent_decode_str;
+use reeve_database::libpq::conninfo::{self, ConnInfo};
 
 use super::invite::host;
 
-const SCHEMES: [&str; 3] = ["postgres", "postgresql", "jdbc:postgresql"];
 /// Consoles add these, and the agent has its own values for them.
 const UNUSED: [&str; 6] = [
     "application_name",
@@ -38,17 +37,10 @@ pub enum Error {
     Invalid(&'static str),
 }
 
-type Parameters = Vec<(String, String)>;
-
 impl ServerUrl {
     /// Takes a URL, `[USER@]HOST[:PORT]`, or libpq's `host=… user=…`.
     pub fn parse(text: &str) -> Result<ServerUrl, Error> {
-        let text = text.trim().trim_matches(['"', '\'']);
-        let is_keywords = text.find(['=', ':', '?', '@']).is_some_and(|at| text[at..].starts_with('='));
-        let parameters = match is_keywords {
-            true => pairs(text.split_whitespace()).map(unquote).collect(),
-            false => of_url(text)?,
-        };
+        let parameters = ConnInfo::parse(text).map_err(malformed)?.parameters;
         if parameters.iter().any(|(key, value)| key == "password" && !value.is_empty()) {
             return Err(Error::Password);
         }
@@ -92,44 +84,16 @@ impl ServerUrl {
     }
 }
 
-fn of_url(text: &str) -> Result<Parameters, Error> {
-    let rest = match text.split_once("://") {
-        Some((scheme, rest)) if SCHEMES.contains(&scheme.to_ascii_lowercase().as_str()) => rest,
-        Some(_) => return Err(Error::Invalid("it must begin with postgres:// or postgresql://")),
-        None => text,
-    };
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    // Azure's `user@server` is often pasted without encoding.
-    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    if !password.is_empty() {
-        return Err(Error::Password);
+fn malformed(error: conninfo::Error) -> Error {
+    match error {
+        conninfo::Error::At => Error::Password,
+        conninfo::Error::Scheme => Error::Invalid("it must begin with postgres:// or postgresql://"),
+        conninfo::Error::SeveralHosts => {
+            Error::Invalid("it names several hosts; give the one address that follows the primary")
+        }
+        conninfo::Error::Percent => Error::Invalid("its percent-encoding is not UTF-8"),
+        conninfo::Error::Brackets | conninfo::Error::NoValue => Error::Invalid("it is not a valid URL"),
     }
-    let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
-    if address.contains(',') {
-        return Err(Error::Invalid("it names several hosts; give the one address that follows the primary"));
-    }
-    let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, port),
-        _ => (address, ""),
-    };
-    let parts = [("host", host), ("port", port), ("user", user), ("dbname", database)];
-    let all = parts.into_iter().chain(pairs(query.split('&')));
-    all.map(|(key, value)| {
-        let value = percent_decode_str(value).decode_utf8();
-        let value = value.map_err(|_| Error::Invalid("its percent-encoding is not UTF-8"))?;
-        Ok((key.to_ascii_lowercase(), value.into_owned()))
-    })
-    .collect()
-}
-
-fn pairs<'a>(words: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (&'a str, &'a str)> {
-    // A word without `=` becomes an unknown parameter.
-    words.map(|word| word.split_once('=').unwrap_or(("", word)))
-}
-
-fn unquote((key, value): (&str, &str)) -> (String, String) {
-    (key.to_ascii_lowercase(), value.trim_matches('\'').to_owned())
 }
 
 #[cfg(test)]
@@ -172,7 +136,7 @@ mod tests {
             ("admin:hunter2/#@%ff@db:5432", "password"),
             ("postgres://db?Password=x&hunter2", "password"),
             ("host=db password='x hunter2'", "password"),
-            ("postgres://admin:hunter2?x@db", "port"),
+            ("postgres://admin:hunter2?x@db", "password"),
             ("postgres://admin@db:0", "port"),
             ("mysql://admin@db", "begin with"),
             ("postgres://admin@a:1,b:1", "several hosts"),

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use percent_encoding::percent_decode_str;
-use url::Url;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reeve_database::libpq::conninfo::{self, ConnInfo};
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
@@ -30,12 +30,12 @@ pub(super) struct ServerUrl {
 
 impl ServerUrl {
     pub(super) fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<ServerUrl, Failure> {
-        let mut parts = parts(text.trim())?;
+        let mut info = ConnInfo::parse(text).map_err(malformed)?;
+        if !info.is_url {
+            return Err(malformed(conninfo::Error::Scheme));
+        }
         let mut take = |key: &str, name: &str| {
-            let given = parts.iter().rfind(|(known, _)| known == key);
-            let given = given.map(|(_, value)| value.clone());
-            parts.retain(|(known, _)| known != key);
-            given.or_else(|| variable(name)).filter(|value| !value.is_empty())
+            info.take(key).or_else(|| variable(name)).filter(|value| !value.is_empty())
         };
         let host = take("host", "PGHOST").filter(|host| !host.starts_with('/'));
         let host = host.ok_or_else(|| {
@@ -43,7 +43,7 @@ impl ServerUrl {
                 .fix(format!("{EXAMPLE}, such as with localhost"))
         })?;
         if host.contains(',') {
-            return Err(refused("it names several hosts").fix("name the one that accepts writes"));
+            return Err(malformed(conninfo::Error::SeveralHosts));
         }
         let port = take("port", "PGPORT").map_or(Ok(DEFAULT_PORT), |port| port.parse());
         let port = port.map_err(|_| refused("its port is not a number up to 65535"))?;
@@ -65,7 +65,7 @@ impl ServerUrl {
             database: take("dbname", "PGDATABASE"),
             password: take("password", "PGPASSWORD").map(Zeroizing::new),
             ca_file,
-            ignored: parts.into_iter().map(|(key, _)| key).collect(),
+            ignored: info.parameters.into_iter().map(|(key, _)| key).filter(|key| !key.is_empty()).collect(),
         })
     }
 
@@ -100,38 +100,15 @@ fn refused(why: &str) -> Failure {
     Failure::usage("the URL of --postgres cannot be used", why).fix(EXAMPLE)
 }
 
-/// The parts that the URL has, under libpq's keywords. A later one overrides an earlier one.
-fn parts(text: &str) -> Result<Vec<(String, String)>, Failure> {
-    let unescaped = || {
-        refused("it is not a valid URL")
-            .fix("percent-encode @ / ? # and % in the password, or leave the password out to be asked for it")
-    };
-    let rest = ["postgres://", "postgresql://"].map(|scheme| text.strip_prefix(scheme));
-    let Some(rest) = rest.into_iter().flatten().next() else {
-        return Err(refused("it does not begin with postgres:// or postgresql://"));
-    };
-    // With one of these unescaped in the password, a part of the password would be taken for the host.
-    let after_host = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
-    if after_host.contains(['@', '#']) {
-        return Err(unescaped());
+fn malformed(error: conninfo::Error) -> Failure {
+    let failure = refused(&error.to_string());
+    match error {
+        conninfo::Error::At | conninfo::Error::Percent => failure.fix(
+            "percent-encode @ / ? # and % in the password, or leave the password out to be asked for it",
+        ),
+        conninfo::Error::SeveralHosts => failure.fix("name the one that accepts writes"),
+        _ => failure,
     }
-    let url = Url::parse(text).map_err(|_| unescaped())?;
-    let port = url.port().map(|port| port.to_string()).unwrap_or_default();
-    let mut parts = vec![
-        ("host", url.host_str().unwrap_or_default()),
-        ("port", port.as_str()),
-        ("user", url.username()),
-        ("password", url.password().unwrap_or_default()),
-        ("dbname", url.path().trim_start_matches('/')),
-    ];
-    let query = url.query().unwrap_or_default().split('&');
-    parts.extend(query.filter_map(|pair| pair.split_once('=')));
-    parts.retain(|(_, value)| !value.is_empty());
-    let decode = |(key, value): (&str, &str)| match percent_decode_str(value).decode_utf8() {
-        Ok(value) => Ok((key.to_owned(), value.into_owned())),
-        Err(_) => Err(unescaped()),
-    };
-    parts.into_iter().map(decode).collect()
 }
 
 fn ca_path(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<PathBuf, Failure> {
@@ -151,11 +128,8 @@ fn ca_path(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Pat
 }
 
 fn encode(text: &str) -> String {
-    let byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._/".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(byte).collect()
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 #[cfg(test)]
@@ -177,6 +151,8 @@ mod tests {
             ("postgresql://LocalHost\n", "postgres://lan@localhost:5432", "of-the-variable"),
             ("postgres://a%40b:p%2Fq+@[::1]:6/db", "postgres://a%40b@[::1]:6", "p/q+"),
             ("postgres://u:p@ss@db.example", "postgres://u@db.example:5432", "p@ss"),
+            ("postgres://u:x@secret#1@h", "postgres://u@h:5432", "x@secret#1"),
+            ("postgres://u:12?secret=1@h", "postgres://u@h:5432", "12?secret=1"),
             ("postgres:///db?host=h&port=7&user=u&password=a+b", "postgres://u@h:7", "a+b"),
         ] {
             let url = parse(text).unwrap();
@@ -196,9 +172,7 @@ mod tests {
             ("host=h password=secret", "does not begin with"),
             ("mysql://u:secret@h", "does not begin with"),
             ("postgres://u:12/secret@h", "percent-encode"),
-            ("postgres://u:x@secret#1@h", "percent-encode"),
-            ("postgres://u:12?secret=1@h", "percent-encode"),
-            ("postgres://u:secret@h:99999", "not a valid URL"),
+            ("postgres://u:secret@h:99999", "port is not a number"),
             ("postgres:///db?password=secret", "names no host"),
             ("postgres://u:secret@%2Frun%2Fpostgresql", "names no host"),
             ("postgres://u:secret@a,b", "several hosts"),

@@ -117,6 +117,8 @@ impl fmt::Display for Failure {
     }
 }
 
+impl std::error::Error for Failure {}
+
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         Failure::from(reeve_client::Error::from(status))

@@ -9,7 +9,7 @@ pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
 /// The output of `pg_dump`, which ends in an error if it fails. Its own messages go to standard error.
-pub struct PgDump(Child);
+pub(crate) struct PgDump(Child);
 
 impl PgDump {
     /// Dumps the whole database, or only these tables, each given by its schema and name. `snapshot` is one that a
@@ -31,7 +31,7 @@ impl PgDump {
     }
 
     /// The major version of this machine's `pg_dump`, if it has one.
-    pub fn major() -> Option<i32> {
+    pub(crate) fn major() -> Option<i32> {
         let output = Command::new("pg_dump").arg("--version").output().ok()?;
         let text = String::from_utf8_lossy(&output.stdout);
         let mut numbers = text.split(|c: char| !c.is_ascii_digit());

@@ -65,7 +65,7 @@ fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, 
 }
 
 /// The names that a history table may have. `table` is the channel's own.
-pub fn history_names(table: &str) -> Vec<&str> {
+pub(crate) fn history_names(table: &str) -> Vec<&str> {
     let defaults = Layout::ALL.into_iter().filter_map(Layout::history_table);
     let mut names: Vec<&str> = defaults.collect();
     names.extend([applied::LEDGER_TABLE, applied::HASURA_TABLE.1, table]);

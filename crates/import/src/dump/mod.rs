@@ -30,7 +30,7 @@ use reeve_schema::roles::RoleMap;
 
 use self::archive::Files;
 pub use self::encoding::Encoding;
-pub use self::history::history_names;
+pub(crate) use self::history::history_names;
 use self::input::{Format, Reader};
 pub use self::open::OpenError;
 pub use self::properties::Properties;

@@ -1,34 +1,24 @@
 //! `--follow`: imports a live database while it takes writes, and closes it at the switch.
 //!
-//! ```text
-//! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
-//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
-//! ```
-//! The slot is temporary, so a command that is killed cannot fill the source's disk. It cannot be resumed either.
+//! `reeve_import::follow` does the work on the source. This module makes its calls, and prints what it reports.
 
-mod closing;
-mod copy;
+mod calls;
 mod ending;
-mod history;
+mod errors;
 mod needs;
 mod signals;
-mod source;
-mod switch;
-mod target;
-mod url;
 
 use clap::Args;
 use reeve_client::v1;
 use reeve_domain::cluster::version::RELEASE_0_3;
+use reeve_import::follow::{Address, Foreign, Needs, Options, Run};
 use serde::Serialize;
 
-use self::copy::Run;
+use self::calls::NewTenant;
 use self::signals::Signals;
-use self::source::Foreign;
-use self::url::Address;
-use super::Import;
+use super::{Import, history_table};
 use crate::args::dry_run;
-use crate::args::moving::SwitchArgs;
+use crate::args::moving::{SwitchArgs, SwitchMode};
 use crate::commands::tenant::create;
 use crate::failure::Failure;
 use crate::output::{Page, Show};
@@ -73,7 +63,13 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
     let channel = import.channel(session).await;
     let foreign = Foreign::open(&address).await?;
     let leftovers = foreign.leftovers().await?;
-    let closer = needs::check(&foreign, &import.following, &leftovers, session).await?;
+    let FollowArgs { switching, max_retained_wal, .. } = import.following;
+    let closer = needs::show(
+        Needs::check(&foreign, switching.max_pause).await?,
+        &leftovers,
+        max_retained_wal,
+        session,
+    )?;
     if import.create.trial.dry_run {
         // The trial reads the whole database, and must not keep a real import out meanwhile.
         drop(closer);
@@ -84,13 +80,23 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
     foreign.remove_leftovers(&leftovers, session).await?;
 
     let mut signals = Signals::catch()?;
-    let run = Run::new(&foreign, &closer, &import, session);
+    let options = Options {
+        slug: import.create.slug.clone(),
+        is_switch_manual: switching.switch_mode == SwitchMode::Manual,
+        max_pause: switching.max_pause,
+        transaction_wait: switching.transaction_wait,
+        max_retained_wal,
+        accept_differences: import.differences.accept_differences,
+    };
+    let run = Run::new(&foreign, &closer, options, session);
+    let table = history_table(&channel);
+    let mut tenant = NewTenant { import: &mut import, channel: &channel, session };
     let ended = tokio::select! {
         biased;
         interrupted = signals.next() => Err(interrupted),
-        ended = Box::pin(run.copy(&mut import, &channel)) => ended,
+        ended = run.copy(&mut tenant, &table) => ended.map_err(Failure::from),
     };
-    ending::conclude(&run, ended).await
+    ending::conclude(&run, ended, session).await
 }
 
 /// Lets the registry refuse the tenant before the source is touched.

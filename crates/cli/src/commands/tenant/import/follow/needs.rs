@@ -1,94 +1,20 @@
-//! Lists what an import needs on its source, and what it will create and alter there. It changes nothing.
+//! Prints what an import needs on its source, and what it will create and alter there.
 
-use std::time::Duration;
+use reeve_import::follow::{Closer, Need, Needs, Plan, SLOTS};
 
-use reeve_database::identifiers::quoted;
-use reeve_database::online::plan;
-use reeve_database::online::tables::{self, Tables};
-use reeve_import::pg_dump::{INSTALL, PgDump};
-use sqlx::{PgConnection, Row};
-
-use super::FollowArgs;
-use super::closing::{self, Closer};
-use super::source::{Foreign, failed, refused};
 use crate::failure::{Exit, Failure};
 use crate::output::bytes;
 use crate::session::{Colour, Session};
 
-/// One slot and one sender carry the changes, and the comparison needs another of each.
-const SLOTS: i64 = 2;
-const NAMES_MAX: usize = 5;
-
-const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS is_standby, \
-        current_setting('wal_level') = 'logical' AS is_logical, \
-        current_setting('max_replication_slots')::bigint - (SELECT count(*) FROM pg_replication_slots) AS slots, \
-        current_setting('max_wal_senders')::bigint - (SELECT count(*) FROM pg_stat_replication) AS senders, \
-        rolsuper OR rolreplication OR coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'MEMBER'), false) AS replicates, \
-        pg_has_role(datdba, 'USAGE') AND has_database_privilege(d.oid, 'CREATE') AS owns, \
-        CASE WHEN to_regrole('rds_superuser') IS NOT NULL THEN 'rds' \
-            WHEN to_regrole('cloudsqlsuperuser') IS NOT NULL THEN 'cloud-sql' \
-            WHEN to_regrole('azure_pg_admin') IS NOT NULL THEN 'azure' ELSE '' END AS provider, \
-        EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes, \
-        EXISTS (SELECT FROM pg_replication_slots WHERE datoid = d.oid) AS publishes \
-    FROM pg_roles, pg_database d WHERE rolname = current_user AND datname = current_database()";
-/// Each of these has the relations in `$1`.
-const OTHER_OWNERS: &str = "SELECT DISTINCT relowner::regrole::text FROM pg_class \
-    WHERE oid = ANY ($1::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1";
-const UNREADABLE: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1::bigint[]::oid[]) \
-    AND NOT (has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')) ORDER BY 1";
-const HIDING_ROWS: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1::bigint[]::oid[]) \
-    AND relrowsecurity AND row_security_active(oid) ORDER BY 1";
-
-struct Need {
-    what: String,
-    /// `None` if it is met.
-    remedy: Option<String>,
-}
-
-fn need(is_met: bool, what: impl Into<String>, remedy: impl Into<String>) -> Need {
-    Need { what: what.into(), remedy: (!is_met).then(|| remedy.into()) }
-}
-
 /// Prints both lists, and fails unless every need is met.
-pub(super) async fn check<'a>(
-    foreign: &'a Foreign,
-    args: &FollowArgs,
+pub(super) fn show<'a>(
+    needs: Needs<'a>,
     leftovers: &[String],
+    max_retained_wal: u64,
     session: &Session,
 ) -> Result<Closer<'a>, Failure> {
-    let closer = Closer::open(foreign).await?;
-    let mut inside = foreign.session.lock().await;
-    let tables = tables::list(&mut inside).await.map_err(failed)?;
-    let (mut needs, mut notes) = of_server(foreign, &mut inside, &tables).await?;
-    needs.push(need(
-        closer.is_some(),
-        "a login to another database of the server, from which the switch closes this one",
-        "let the role connect to the database postgres, with GRANT CONNECT and in pg_hba.conf",
-    ));
-    let has_pg_dump = PgDump::major().is_some_and(|major| major >= foreign.major);
-    needs.push(need(has_pg_dump, format!("pg_dump {} or later on this machine", foreign.major), INSTALL));
-    // Until then the plan would only repeat what is missing.
-    if needs.iter().all(|need| need.remedy.is_none()) {
-        let login = foreign.source.replication().await.err();
-        let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();
-        needs.push(need(login.is_none(), "a replication connection", remedy));
-        let plan = plan::inspect(&foreign.source).await.map_err(failed)?;
-        needs.push(need(
-            plan.obstacles.is_empty(),
-            "tables that can be published",
-            plan.obstacles.join("; "),
-        ));
-        if let Some(limit) = args.switching.max_pause {
-            let expected = Duration::from_millis(plan.expected_pause_ms);
-            let what =
-                format!("a pause within --max-pause; the last changes are expected to take {expected:?}");
-            needs.push(need(expected <= limit, what, "raise --max-pause"));
-        }
-        notes.extend(plan.notes);
-    }
-
     session.say("The import needs:");
-    for Need { what, remedy } in &needs {
+    for Need { what, remedy } in &needs.list {
         match remedy {
             None => session.say(&format!(" {} {what}", session.paint(Colour::Green, "✓"))),
             Some(remedy) => {
@@ -96,27 +22,24 @@ pub(super) async fn check<'a>(
             }
         }
     }
-    let unmet = needs.iter().filter(|need| need.remedy.is_some()).count();
-    let Some(closer) = closer.filter(|_| unmet == 0) else {
+    let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
+    let Some(Plan { closer, name, published, keyless, notes }) = needs.plan else {
         let why = format!("not met: {unmet} of the needs above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
             .fix("meet them, or import it without --follow"));
     };
 
-    let keyless = plan::keyless(&foreign.source, &mut inside, &tables).await.map_err(failed)?;
     session.say("On the source it will:");
     for name in leftovers {
         session.say(&format!(" - remove the publication {name} of an earlier import"));
     }
     session.say(&format!(
-        " - create a publication of {} tables and {SLOTS} temporary replication slots, named {}; it gives up if they hold \
+        " - create a publication of {published} tables and {SLOTS} temporary replication slots, named {name}; it gives up if they hold \
          more than {} of WAL",
-        tables.published.len(),
-        foreign.source.name(),
-        bytes(args.max_retained_wal)
+        bytes(max_retained_wal)
     ));
     for table in keyless {
-        let table = table.to_string().replace(char::is_control, "?");
+        let table = table.replace(char::is_control, "?");
         session.say(&format!(" - set REPLICA IDENTITY FULL on {table}"));
     }
     session.say(" - at the switch, end all sessions, and set ALLOW_CONNECTIONS false and default_transaction_read_only");
@@ -125,121 +48,4 @@ pub(super) async fn check<'a>(
         session.say(&format!("note: {}", note.replace(char::is_control, "?")));
     }
     Ok(closer)
-}
-
-/// The needs that the catalogs show, and notes.
-async fn of_server(
-    foreign: &Foreign,
-    session: &mut PgConnection,
-    tables: &Tables,
-) -> Result<(Vec<Need>, Vec<String>), Failure> {
-    let facts = sqlx::query(FACTS).fetch_one(&mut *session).await.map_err(refused)?;
-    let (role, provider): (&str, &str) = (facts.get("role"), facts.get("provider"));
-    let (slots, senders): (i64, i64) = (facts.get("slots"), facts.get("senders"));
-    let all =
-        [&tables.published, &tables.unlogged, &tables.views, &tables.extension_tables, &tables.sequences];
-    let all: Vec<i64> = all.into_iter().flat_map(|list| tables::oids(list)).collect();
-    let owners = names(session, OTHER_OWNERS, &tables::oids(&tables.published)).await?;
-    let (unreadable, hiding) =
-        (names(session, UNREADABLE, &all).await?, names(session, HIDING_ROWS, &all).await?);
-    let mut staying = closing::backends(session, &foreign.database).await.map_err(failed)?;
-    staying.retain(|one| !(one.can_be_ended && one.is_visible));
-
-    let replication = match provider {
-        "rds" => format!("GRANT rds_replication TO {role}"),
-        _ => format!("ALTER ROLE {role} REPLICATION"),
-    };
-    let needs = vec![
-        need(true, format!("PostgreSQL 13 or later, without a pooler; it is {}", foreign.major), ""),
-        need(
-            !facts.get::<bool, _>("is_standby"),
-            "a primary",
-            "this server is a standby; give the primary's address",
-        ),
-        need(facts.get("is_logical"), "wal_level = logical", enable_decoding(provider)),
-        need(
-            slots >= SLOTS,
-            format!("{SLOTS} free replication slots; it has {slots}"),
-            "raise max_replication_slots and restart the server, or drop a slot that is not used",
-        ),
-        need(
-            senders >= SLOTS,
-            format!("{SLOTS} free WAL senders; it has {senders}"),
-            "raise max_wal_senders and restart the server",
-        ),
-        need(facts.get("replicates"), "the right to replicate", replication),
-        need(
-            facts.get("owns"),
-            "ownership of the database",
-            format!("import as its owner, or ALTER DATABASE {} OWNER TO {role}", quoted(&foreign.database)),
-        ),
-        need(
-            owners.is_empty(),
-            "ownership of every table",
-            format!("import as a superuser, or GRANT {} TO {role}", owners.join(", ")),
-        ),
-        need(
-            unreadable.is_empty(),
-            "the right to read every table and sequence",
-            format!("grant {role} SELECT on these, and USAGE on their schemas: {}", some(&unreadable)),
-        ),
-        need(
-            hiding.is_empty(),
-            "no row hidden by row-level security",
-            format!("ALTER ROLE {role} BYPASSRLS, because policies apply to it in {}", some(&hiding)),
-        ),
-        need(
-            staying.iter().all(|one| one.is_superuser),
-            "the right to see the transactions of the database's sessions, and to end them",
-            format!("GRANT pg_read_all_stats, pg_signal_backend TO {role}"),
-        ),
-    ];
-    let mut notes = Vec::new();
-    if let Some(superuser) = staying.iter().find(|one| one.is_superuser) {
-        notes.push(format!(
-            "the superuser {} has a session, which {role} may not end; the switch waits until there is none",
-            superuser.role
-        ));
-    }
-    if facts.get("subscribes") {
-        notes.push(
-            "the database's subscriptions stop at the switch, and the tenant gets none of their later rows"
-                .to_owned(),
-        );
-    }
-    if facts.get("publishes") {
-        notes.push(
-            "the database's own replication slots get no changes after the switch; drop them then, or they keep the server's WAL"
-                .to_owned(),
-        );
-    }
-    Ok((needs, notes))
-}
-
-fn enable_decoding(provider: &str) -> &'static str {
-    match provider {
-        "rds" => {
-            "set rds.logical_replication = 1 in its parameter group (on Aurora, the cluster's), and reboot it"
-        }
-        "cloud-sql" => "set the database flag cloudsql.logical_decoding to on, which restarts the instance",
-        "azure" => "set the server parameter wal_level to logical, and restart the server",
-        _ => "ALTER SYSTEM SET wal_level = logical, and restart the server",
-    }
-}
-
-async fn names(
-    session: &mut PgConnection,
-    query: &'static str,
-    oids: &[i64],
-) -> Result<Vec<String>, Failure> {
-    let found: Vec<String> =
-        sqlx::query_scalar(query).bind(oids).fetch_all(session).await.map_err(refused)?;
-    Ok(found.iter().map(|name| name.replace(char::is_control, "?")).collect())
-}
-
-fn some(names: &[String]) -> String {
-    match names.split_at_checked(NAMES_MAX) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
 }

@@ -13,9 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
-use crate::failure::Failure;
-use crate::session::Session;
-use crate::transfer;
+use super::{Caller, FollowError};
 
 /// How long the agent may take to verify that the copy is complete.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,24 +26,20 @@ pub(super) struct Target {
 impl Target {
     /// `lsn` is that of the dump. Returns how to log in to the side database, which works while [`Target::serve`] runs.
     pub(super) async fn connect(
-        session: &Session,
+        caller: &dyn Caller,
         endpoints: Vec<v1::Endpoint>,
         lsn: u64,
-    ) -> Result<(Target, PgConnectOptions), Failure> {
-        let cannot_listen =
-            |error: std::io::Error| Failure::error("cannot listen on a loopback port", error.to_string());
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(cannot_listen)?;
-        let port = listener.local_addr().map_err(cannot_listen)?.port();
-        let connection = transfer::dial(&transfer::connector(session)?, endpoints).await?;
-        let _ = connection.get_ref().0.set_nodelay(true);
-        let mut tunnel = Tunnel::new(connection);
+    ) -> Result<(Target, PgConnectOptions), FollowError> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(FollowError::Listen)?;
+        let port = listener.local_addr().map_err(FollowError::Listen)?.port();
+        let mut tunnel = caller.dial(endpoints).await.map_err(FollowError::Caller)?;
         tunnel.send(&[&[START][..], &lsn.to_be_bytes()].concat()).await;
         let Some(Event::Message(answer)) = tunnel.recv().await else {
-            return Err(lost());
+            return Err(FollowError::AgentLost);
         };
         let answer = Zeroizing::new(answer);
         let login = str::from_utf8(&answer).ok().and_then(|text| text.split_once('\n'));
-        let (name, password) = login.ok_or_else(lost)?;
+        let (name, password) = login.ok_or(FollowError::AgentLost)?;
         let options = PgConnectOptions::new_without_pgpass()
             .host("127.0.0.1")
             .port(port)
@@ -57,7 +51,7 @@ impl Target {
     }
 
     /// Carries sessions and reports. It returns only when the connection has ended.
-    pub(super) async fn serve(&mut self, mut reports: watch::Receiver<v1::MoveProgress>) -> Failure {
+    pub(super) async fn serve(&mut self, mut reports: watch::Receiver<v1::MoveProgress>) -> FollowError {
         let mut sessions = JoinSet::new();
         loop {
             tokio::select! {
@@ -70,7 +64,7 @@ impl Target {
                     self.tunnel.send(&message).await;
                 }
                 Some(_) = sessions.join_next() => {}
-                _ = self.tunnel.recv() => return lost(),
+                _ = self.tunnel.recv() => return FollowError::AgentLost,
             }
         }
     }
@@ -85,8 +79,4 @@ impl Target {
         };
         let _ = tokio::time::timeout(VERIFY_TIMEOUT, closed).await;
     }
-}
-
-fn lost() -> Failure {
-    Failure::error("the connection to the agent was lost", "").fix("run the command again")
 }

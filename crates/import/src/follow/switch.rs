@@ -10,11 +10,10 @@ use reeve_database::online::switch::{Permission, Switch};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::FollowError;
 use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
-use crate::args::moving::SwitchMode;
-use crate::failure::Failure;
 
 /// Without the registry the tenant could not be activated, so the source is not closed on an older permission.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
@@ -61,22 +60,22 @@ impl Switch for ImportSwitch<'_> {
     }
 
     async fn close(&mut self, own_pids: &[i32]) -> Result<(), Error> {
-        let Run { closer, foreign, session, slug, .. } = self.run;
+        let Run { closer, foreign, caller, options, .. } = self.run;
         // It is printed even with --quiet: a command that is killed from here on leaves the source closed.
-        session.complain(&format!(
-            "closing the source. To reopen it, unless {slug} becomes active, run in the database {}:\n  {}",
-            closer.outside, closer.reopening
+        caller.notice(&format!(
+            "closing the source. To reopen it, unless {} becomes active, run in the database {}:\n  {}",
+            options.slug, closer.outside, closer.reopening
         ));
         self.closed_at = Some(Instant::now());
         closer.close(own_pids).await?;
         self.history.check(&mut *foreign.session.lock().await).await?;
-        session.say("the source refuses new sessions, and its other sessions have ended");
+        caller.progress("the source refuses new sessions, and its other sessions have ended");
         Ok(())
     }
 
     async fn reopen(&mut self) -> Result<(), Error> {
         if self.run.closer.reopen().await? {
-            self.run.session.complain("reopened the source");
+            self.run.caller.notice("reopened the source");
         }
         Ok(())
     }
@@ -91,7 +90,7 @@ impl Switch for ImportSwitch<'_> {
 }
 
 /// Keeps the permission current. It returns only if the import cannot go on.
-pub(super) async fn ask_registry(run: &Run<'_>, permit: watch::Sender<Permit>) -> Failure {
+pub(super) async fn ask_registry(run: &Run<'_>, permit: watch::Sender<Permit>) -> FollowError {
     loop {
         if let Some(operation) = run.look().await {
             match permission(run, operation).await {
@@ -103,13 +102,13 @@ pub(super) async fn ask_registry(run: &Run<'_>, permit: watch::Sender<Permit>) -
     }
 }
 
-async fn permission(run: &Run<'_>, operation: v1::Operation) -> Result<Permission, Failure> {
+async fn permission(run: &Run<'_>, operation: v1::Operation) -> Result<Permission, FollowError> {
     check_running(&operation)?;
     let status = operation.move_status.unwrap_or_default();
-    let obstacle = match (status.may_switch, run.args.switching.switch_mode) {
+    let obstacle = match (status.may_switch, run.options.is_switch_manual) {
         (true, _) => run.closer.obstacle().await.map_err(failed)?,
-        (false, SwitchMode::Manual) => Some(format!("`reeve tenant switch {}`", run.slug)),
-        (false, SwitchMode::Auto | SwitchMode::Now) => Some("the maintenance window".to_owned()),
+        (false, true) => Some(format!("`reeve tenant switch {}`", run.options.slug)),
+        (false, false) => Some("the maintenance window".to_owned()),
     };
     Ok(Permission {
         may_switch: obstacle.is_none(),

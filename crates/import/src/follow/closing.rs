@@ -12,8 +12,8 @@ use sqlx::{Connection, PgConnection};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::FollowError;
 use super::source::{Foreign, refused};
-use crate::failure::Failure;
 
 /// PostgreSQL does not let a session close its own database.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn \
@@ -45,7 +45,7 @@ pub(super) struct Backend {
 }
 
 /// Acts on the source's database from another one.
-pub(super) struct Closer<'a> {
+pub struct Closer<'a> {
     foreign: &'a Foreign,
     /// The other database.
     pub(super) outside: String,
@@ -59,7 +59,7 @@ pub(super) struct Closer<'a> {
 
 impl<'a> Closer<'a> {
     /// `None` if the role can log in to no other database.
-    pub(super) async fn open(foreign: &'a Foreign) -> Result<Option<Closer<'a>>, Failure> {
+    pub(super) async fn open(foreign: &'a Foreign) -> Result<Option<Closer<'a>>, FollowError> {
         let mut inside = foreign.session.lock().await;
         let others = sqlx::query_scalar(OTHER_DATABASES).fetch_all(&mut *inside).await;
         let others: Vec<String> = others.map_err(refused)?;

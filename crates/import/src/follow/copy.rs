@@ -4,32 +4,26 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use reeve_client::v1;
 use reeve_client::v1::operation::State;
-use reeve_database::Error;
 use reeve_database::online::follow::{self, Follow};
 use reeve_database::online::publication;
 use reeve_database::online::slot::{self, Start};
 use reeve_database::online::source::APPLICATION_NAME;
 use reeve_database::progress::Progress;
 use reeve_domain::machine::operation::Goal;
-use reeve_import::dump::Dump;
 use sqlx::{Connection as _, PgConnection};
 use tokio::time::{Instant, sleep};
 
-use super::super::{Import, history_table};
-use super::FollowArgs;
 use super::closing::Closer;
 use super::history::History;
 use super::source::{Foreign, failed, refused};
 use super::switch::{self, ImportSwitch};
 use super::target::Target;
-use crate::commands::tenant::create;
-use crate::failure::Failure;
-use crate::output::bytes;
-use crate::session::Session;
-use crate::wait;
+use super::{Caller, FollowError, Loader, Options};
+use crate::dump::Dump;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(200);
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -57,32 +51,44 @@ pub(super) enum Stage {
 }
 
 /// One import, with what is needed to end it at any moment.
-pub(super) struct Run<'a> {
+pub struct Run<'a> {
     pub(super) foreign: &'a Foreign,
     pub(super) closer: &'a Closer<'a>,
-    pub(super) session: &'a Session,
-    pub(super) slug: String,
-    pub(super) args: FollowArgs,
-    pub(super) operation: OnceLock<String>,
+    pub(super) caller: &'a dyn Caller,
+    pub(super) options: Options,
+    operation: OnceLock<String>,
     stage: Mutex<Stage>,
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(
+    pub fn new(
         foreign: &'a Foreign,
         closer: &'a Closer<'a>,
-        import: &Import,
-        session: &'a Session,
+        options: Options,
+        caller: &'a dyn Caller,
     ) -> Run<'a> {
         Run {
             foreign,
             closer,
-            session,
-            slug: import.create.slug.clone(),
-            args: import.following,
+            caller,
+            options,
             operation: OnceLock::new(),
             stage: Mutex::new(Stage::Uploading),
         }
+    }
+
+    pub fn slug(&self) -> &str {
+        &self.options.slug
+    }
+
+    /// `None` until the operation has begun.
+    pub fn operation_id(&self) -> Option<&str> {
+        self.operation.get().map(String::as_str)
+    }
+
+    /// Whether the agent has received the whole dump.
+    pub fn has_uploaded(&self) -> bool {
+        self.stage() > Stage::Uploading
     }
 
     pub(super) fn stage(&self) -> Stage {
@@ -91,52 +97,49 @@ impl<'a> Run<'a> {
 
     /// The operation as it is. `None` if it has not begun, or no node answers.
     pub(super) async fn look(&self) -> Option<v1::Operation> {
-        let request = self
-            .session
-            .ask(v1::GetOperationRequest { operation: self.operation.get()?.clone(), read: None });
-        let mut operations = self.session.api().ok()?.operations();
-        let response = tokio::time::timeout(CALL_TIMEOUT, operations.get_operation(request)).await;
-        response.ok()?.ok()?.into_inner().operation
+        tokio::time::timeout(CALL_TIMEOUT, self.caller.operation(self.operation_id()?)).await.ok()?
     }
 
-    /// Returns the operation once it has ended.
-    pub(super) async fn copy(
+    /// Returns the operation once it has ended. `history_table` is the name of the channel's history table.
+    pub fn copy<'b>(
+        &'b self,
+        loader: &'b mut dyn Loader,
+        history_table: &'b str,
+    ) -> LocalBoxFuture<'b, Result<v1::Operation, FollowError>> {
+        Box::pin(async move { self.copy_and_follow(loader, history_table).await })
+    }
+
+    async fn copy_and_follow(
         &self,
-        import: &mut Import,
-        channel: &v1::SchemaChannel,
-    ) -> Result<v1::Operation, Failure> {
-        let table = history_table(channel);
-        let history = History::read(&mut *self.foreign.session.lock().await, &table).await;
+        loader: &mut dyn Loader,
+        history_table: &str,
+    ) -> Result<v1::Operation, FollowError> {
+        let history = History::read(&mut *self.foreign.session.lock().await, history_table).await;
         let history = history.map_err(failed)?;
         self.publish().await?;
-        let (start, dump, order) = self.begin_dump(import, channel).await?;
+        let (start, dump, order) = self.begin_dump(loader).await?;
         // From here on, `pg_dump` has its own locks.
         let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
         let work = async {
-            let operation =
-                wait::started(create::start(&import.create, 0, Some(order), self.session).await?)?;
+            let operation = loader.start(order).await.map_err(FollowError::Caller)?;
             let id = self.operation.get_or_init(|| operation.id.clone());
-            if operation.move_status.is_none() {
-                return Err(super::too_old(&self.slug));
-            }
-            self.session.say(&format!("{id}  (reeve op watch {id})"));
-            import.upload(dump, id, self.session).await?;
+            loader.upload(dump, &operation).await.map_err(FollowError::Caller)?;
             *self.stage.lock() = Stage::Loading;
 
             let follow = async {
                 let (mut target, options) =
-                    Target::connect(self.session, self.endpoints().await?, lsn).await?;
+                    Target::connect(self.caller, self.endpoints().await?, lsn).await?;
                 *self.stage.lock() = Stage::Following;
                 let follow = Follow {
                     source: self.foreign.source.clone(),
                     connection: Some(connection),
                     target: options,
                     progress: Progress::default(),
-                    max_pause: self.args.switching.max_pause,
-                    transaction_wait: self.args.switching.transaction_wait.unwrap_or(TRANSACTION_WAIT),
-                    accept_differences: import.differences.accept_differences,
+                    max_pause: self.options.max_pause,
+                    transaction_wait: self.options.transaction_wait.unwrap_or(TRANSACTION_WAIT),
+                    accept_differences: self.options.accept_differences,
                 };
                 let (mut switch, permit, reports) = ImportSwitch::new(self, &history);
                 let proof = tokio::select! {
@@ -145,19 +148,19 @@ impl<'a> Run<'a> {
                     proof = follow::run(follow, &mut switch) => proof.map_err(failed)?,
                 };
                 *self.stage.lock() = Stage::Confirmed;
-                let deadline = switch.closed_at().zip(self.args.switching.max_pause);
+                let deadline = switch.closed_at().zip(self.options.max_pause);
                 let confirm = async {
                     target.finish(&proof).await;
                     Ok(())
                 };
                 tokio::try_join!(confirm, self.activation(deadline)).map(drop)
             };
-            let mut shown = pin!(wait::without_limit(self.session, id));
+            let mut shown = self.caller.wait(id);
             tokio::select! {
-                ended = &mut shown => return ended,
+                ended = &mut shown => return ended.map_err(FollowError::Caller),
                 followed = follow => followed?,
             }
-            shown.await
+            shown.await.map_err(FollowError::Caller)
         };
         tokio::select! {
             ended = work => ended,
@@ -165,7 +168,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    async fn publish(&self) -> Result<(), Failure> {
+    async fn publish(&self) -> Result<(), FollowError> {
         let progress = Progress::default();
         let mut created = pin!(publication::create(&self.foreign.source, &progress));
         let mut shown = String::new();
@@ -175,41 +178,37 @@ impl<'a> Run<'a> {
             }
             let note = progress.report().note.replace(char::is_control, "?");
             if note != shown {
-                self.session.say(&note);
+                self.caller.progress(&note);
                 shown = note;
             }
         }
     }
 
     /// Creates the slot, and starts `pg_dump` in its snapshot.
-    async fn begin_dump(
-        &self,
-        import: &mut Import,
-        channel: &v1::SchemaChannel,
-    ) -> Result<(Start, Dump, v1::Import), Failure> {
-        self.session.say("creating the slot, which waits for the server's open transactions");
+    async fn begin_dump(&self, loader: &mut dyn Loader) -> Result<(Start, Dump, v1::Import), FollowError> {
+        self.caller.progress("creating the slot, which waits for the server's open transactions");
         for _ in 0..SNAPSHOT_ATTEMPTS {
             let mut start = slot::begin(&self.foreign.source, true).await.map_err(failed)?;
             let read = tokio::select! {
-                read = import.read(channel, Some(start.snapshot_id.clone()), self.session) => Some(read?),
+                read = loader.read(start.snapshot_id.clone()) => Some(read.map_err(FollowError::Caller)?),
                 found = self.deadlock(&mut start.locks) => found.map(|()| None)?,
             };
             match read {
                 Some((dump, order)) => return Ok((start, dump, order)),
                 None => {
-                    self.session
-                        .say("another session waits to lock a table, so pg_dump is ended and starts again");
+                    self.caller.progress(
+                        "another session waits to lock a table, so pg_dump is ended and starts again",
+                    );
                     self.foreign.end_other_sessions().await?;
                 }
             }
         }
-        let why = format!("a table was locked just as the copy began, {SNAPSHOT_ATTEMPTS} times in a row");
-        Err(Failure::error("the dump cannot begin", why).fix("pause the job that truncates or locks it"))
+        Err(FollowError::Locked { attempts: SNAPSHOT_ATTEMPTS })
     }
 
     /// Returns if `pg_dump` waits behind a statement, such as TRUNCATE, that waits for `locks`. PostgreSQL cannot see
     /// that `locks` in turn waits for `pg_dump`.
-    async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), Failure> {
+    async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), FollowError> {
         let pid: i32 =
             sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
         loop {
@@ -222,7 +221,7 @@ impl<'a> Run<'a> {
     }
 
     /// Waits until the load has ended, and the agent listens again.
-    async fn endpoints(&self) -> Result<Vec<v1::Endpoint>, Failure> {
+    async fn endpoints(&self) -> Result<Vec<v1::Endpoint>, FollowError> {
         loop {
             let operation = self.look().await.unwrap_or_default();
             check_running(&operation)?;
@@ -235,12 +234,12 @@ impl<'a> Run<'a> {
     }
 
     /// Waits until the operation has ended, and limits the pause meanwhile. `limit` is its start and its longest length.
-    async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), Failure> {
+    async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), FollowError> {
         let (mut seen, mut advanced) = (None, Instant::now());
         loop {
             let operation = self.look().await;
             if let Some(operation) = &operation {
-                if wait::has_ended(operation) {
+                if has_ended(operation) {
                     return Ok(());
                 }
                 check_running(operation)?;
@@ -252,24 +251,21 @@ impl<'a> Run<'a> {
                 }
             }
             if limit.is_some_and(|(since, limit)| since.elapsed() > limit) {
-                return Err(Failure::error(
-                    "PAUSE_TOO_LONG: the tenant was not active within --max-pause",
-                    "",
-                ));
+                return Err(FollowError::PauseTooLong);
             }
             if advanced.elapsed() > STALL_MAX {
-                return Err(Failure::error(format!("the operation has not advanced for {STALL_MAX:?}"), ""));
+                return Err(FollowError::Stalled(STALL_MAX));
             }
             sleep(POLL_EVERY).await;
         }
     }
 
     /// Returns when the source can no longer be followed, or must no longer be.
-    async fn watch(&self, lsn: u64, history: &History) -> Failure {
+    async fn watch(&self, lsn: u64, history: &History) -> FollowError {
         let mut round = 0;
         while self.stage() < Stage::Confirmed {
             match self.check_source(lsn, history, round).await {
-                Err(error) if self.stage() < Stage::Confirmed => return failed(error),
+                Err(error) if self.stage() < Stage::Confirmed => return error,
                 _ => sleep(WATCH_EVERY).await,
             }
             round += 1;
@@ -277,37 +273,36 @@ impl<'a> Run<'a> {
         std::future::pending().await
     }
 
-    async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), Error> {
+    async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), FollowError> {
         // An idle session might be ended before the switch needs it.
-        self.closer.session.lock().await.ping().await?;
+        self.closer.session.lock().await.ping().await.map_err(|error| failed(error.into()))?;
         let (source, mut session) = (&self.foreign.source, self.foreign.session.lock().await);
-        let retained = slot::retained_bytes(source, &mut session).await?;
-        if retained > self.args.max_retained_wal {
-            let why = format!(
-                "the source kept {} of WAL for the import, which is more than --max-retained-wal; raise that if its disk \
-                 has the space, or import it when it takes fewer writes",
-                bytes(retained)
-            );
-            return Err(Error::permanent(slot::GAP, why));
+        let retained = slot::retained_bytes(source, &mut session).await.map_err(failed)?;
+        if retained > self.options.max_retained_wal {
+            return Err(FollowError::RetainedWal(retained));
         }
-        history.check(&mut session).await?;
+        history.check(&mut session).await.map_err(failed)?;
         // Later the follower checks these. Until then, they save the rest of a load that is of no use.
         if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
-            slot::check(source, &mut session, lsn).await?;
-            publication::check(source, &mut session).await?;
+            slot::check(source, &mut session, lsn).await.map_err(failed)?;
+            publication::check(source, &mut session).await.map_err(failed)?;
         }
         Ok(())
     }
 }
 
 /// Fails if the operation is being undone. It says why once it has ended.
-pub(super) fn check_running(operation: &v1::Operation) -> Result<(), Failure> {
+pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError> {
     match operation.state() {
         State::Undoing | State::Undone | State::Stuck => {
-            Err(Failure::error(format!("{} is being undone", operation.id), operation.reason.clone()))
+            Err(FollowError::Undoing { operation: operation.id.clone(), reason: operation.reason.clone() })
         }
         State::Unspecified | State::Queued | State::Running | State::Done => Ok(()),
     }
+}
+
+pub(super) fn has_ended(operation: &v1::Operation) -> bool {
+    matches!(operation.state(), State::Done | State::Undone | State::Stuck)
 }
 
 fn is_open(operation: &v1::Operation, goal: Goal) -> bool {

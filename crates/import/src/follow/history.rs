@@ -6,8 +6,9 @@
 use reeve_database::Error;
 use reeve_database::identifiers::ours;
 use reeve_database::online::fingerprint::SCHEMA_CHANGED;
-use reeve_import::dump::history_names;
 use sqlx::PgConnection;
+
+use crate::dump::history_names;
 
 const TABLES: &str = "SELECT oid::regclass::text FROM pg_class \
     WHERE relkind = 'r' AND relpersistence <> 't' AND relname::text = ANY ($1) ORDER BY 1";

@@ -12,8 +12,6 @@ use percent_encoding::percent_decode_str;
 use reeve_database::online::source::APPLICATION_NAME;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::failure::Failure;
-
 /// The parameters that are used, each with the variable that gives its default.
 const USED: [(&str, &str); 11] = [
     ("host", "PGHOST"),
@@ -54,8 +52,23 @@ const REFUSED: [(&str, &str); 9] = [
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
 ];
 
+/// Why a URL cannot be followed.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct UrlError {
+    pub why: String,
+    /// Empty if there is no advice.
+    pub fix: String,
+}
+
+impl UrlError {
+    fn fix(self, fix: impl Into<String>) -> UrlError {
+        UrlError { fix: fix.into(), ..self }
+    }
+}
+
 /// Where the source is, and how to log in.
-pub(super) struct Address {
+pub struct Address {
     /// A name, an IP address, or the folder of a socket.
     pub(super) host: String,
     pub(super) port: u16,
@@ -68,11 +81,11 @@ pub(super) struct Address {
 }
 
 impl Address {
-    pub(super) fn parse(url: &str) -> Result<Address, Failure> {
+    pub fn parse(url: &str) -> Result<Address, UrlError> {
         Address::with_variables(url, |name| std::env::var(name).ok())
     }
 
-    fn with_variables(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Address, Failure> {
+    fn with_variables(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Address, UrlError> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let mut given = parameters(url)?;
         if let Some((_, name)) = REFUSED.iter().find(|(_, name)| variable(name).is_some()) {
@@ -179,7 +192,7 @@ impl Address {
 }
 
 /// The URL's parts and parameters, by libpq's names.
-fn parameters(url: &str) -> Result<BTreeMap<String, String>, Failure> {
+fn parameters(url: &str) -> Result<BTreeMap<String, String>, UrlError> {
     let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
         return Err(refusal("it is not a postgresql:// URL").fix("import a dump without --follow"));
     };
@@ -231,7 +244,7 @@ fn parameters(url: &str) -> Result<BTreeMap<String, String>, Failure> {
     Ok(found)
 }
 
-fn decode(text: &str) -> Result<String, Failure> {
+fn decode(text: &str) -> Result<String, UrlError> {
     let is_code = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match percent_decode_str(text).decode_utf8() {
         Ok(decoded) if text.split('%').skip(1).all(is_code) && !decoded.contains('\0') => {
@@ -255,15 +268,15 @@ fn password_fields(line: &str) -> Vec<String> {
     fields
 }
 
-fn refusal(why: impl Into<String>) -> Failure {
-    Failure::usage("--follow cannot use this source", why)
+fn refusal(why: impl Into<String>) -> UrlError {
+    UrlError { why: why.into(), fix: String::new() }
 }
 
-fn malformed(why: &str) -> Failure {
+fn malformed(why: &str) -> UrlError {
     refusal(why).fix("percent-encode the password (@ is %40, / is %2F, % is %25), or put it into PGPASSWORD")
 }
 
-fn several_hosts() -> Failure {
+fn several_hosts() -> UrlError {
     refusal("it names several hosts").fix("name only the primary")
 }
 
@@ -271,7 +284,7 @@ fn several_hosts() -> Failure {
 mod tests {
     use super::*;
 
-    fn parse(url: &str, variables: &[(&str, &str)]) -> Result<Address, Failure> {
+    fn parse(url: &str, variables: &[(&str, &str)]) -> Result<Address, UrlError> {
         let variable = |name: &str| variables.iter().find(|one| one.0 == name).map(|one| one.1.to_owned());
         Address::with_variables(url, variable)
     }

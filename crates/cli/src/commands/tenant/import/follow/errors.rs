@@ -1,0 +1,61 @@
+//! The message and the exit code for each way in which following a source fails.
+
+use reeve_database::online::slot;
+use reeve_import::follow::{FollowError, UrlError};
+
+use crate::failure::{Exit, Failure};
+use crate::output::bytes;
+
+impl From<UrlError> for Failure {
+    fn from(error: UrlError) -> Failure {
+        Failure::usage("--follow cannot use this source", error.why).fix(error.fix)
+    }
+}
+
+impl From<FollowError> for Failure {
+    fn from(error: FollowError) -> Failure {
+        let message = error.to_string();
+        let unmet = |why: String| Failure::new(Exit::Conflict, "the source cannot be followed", why);
+        match error {
+            FollowError::Connect { why, has_password: false, .. } => Failure::error(message, why)
+                .fix("check the URL; if it needs a password, put that into PGPASSWORD or ~/.pgpass"),
+            FollowError::Connect { why, .. }
+            | FollowError::Statement(why)
+            | FollowError::Undoing { reason: why, .. } => Failure::error(message, why),
+            FollowError::Pooler => unmet(message).fix("give the host and port of PostgreSQL itself"),
+            FollowError::Closed { reopening } => unmet(message).fix(format!(
+                "if `reeve tenant get` shows that import's tenant as active, the tenant has the current data, so leave the \
+                 source closed. Once `reeve op ls` shows that import as undone, run in another database: {reopening}"
+            )),
+            FollowError::SourceTooOld { .. } => unmet(message).fix("import it without --follow"),
+            FollowError::StillRunning { application_name } => {
+                let why = format!("the source has its sessions, under the application name {application_name}");
+                Failure::new(Exit::Conflict, message, why)
+                    .fix("stop that command; if its machine has failed, its sessions end within three minutes")
+            }
+            FollowError::Database(_) | FollowError::Stalled(_) => Failure::error(message, ""),
+            FollowError::Locked { attempts } => {
+                let why = format!("a table was locked just as the copy began, {attempts} times in a row");
+                Failure::error(message, why).fix("pause the job that truncates or locks it")
+            }
+            FollowError::RetainedWal(retained) => {
+                let what = format!(
+                    "{}: the source kept {} of WAL for the import, which is more than --max-retained-wal; raise that if \
+                     its disk has the space, or import it when it takes fewer writes",
+                    slot::GAP,
+                    bytes(retained)
+                );
+                Failure::error(what, "")
+            }
+            FollowError::Listen(error) => Failure::error(message, error.to_string()),
+            FollowError::AgentLost => Failure::error(message, "").fix("run the command again"),
+            FollowError::PauseTooLong => {
+                Failure::error("PAUSE_TOO_LONG: the tenant was not active within --max-pause", "")
+            }
+            FollowError::Caller(error) => match error.downcast::<Failure>() {
+                Ok(failure) => *failure,
+                Err(_) => Failure::error(message, ""),
+            },
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Ends an import, however far it has come: decides whether the source is reopened, and removes what was created there.
+//!
+//! The source is reopened only if the tenant can no longer become active. Otherwise both could take writes.
+
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use reeve_client::v1;
+use reeve_client::v1::operation::State;
+use reeve_database::Error;
+use tokio::time::{sleep, timeout};
+
+use super::copy::{POLL_EVERY, Run, Stage, has_ended};
+
+/// The reason with which an import cancels its own operation.
+pub const CANCEL_REASON: &str = "its client stopped the import";
+/// How long the registry is asked whether the operation will be undone.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A source that has stopped answering must not keep the command from ending.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(300);
+const CLEAN_UP: &str = "run `reeve tenant import --from URL --clean-up`";
+
+/// How an import has ended.
+pub enum Outcome {
+    /// The tenant is active, and the source stays closed.
+    Active(Box<v1::Operation>),
+    /// The tenant cannot become active. After an error, the source may still be closed.
+    Undone { reopened: Result<(), Error> },
+    /// The tenant may still become active, so the source stays closed.
+    Unknown,
+}
+
+impl Run<'_> {
+    /// `ended` is the operation at its end, or `None` if the import stopped before that.
+    pub fn conclude(&self, ended: Option<v1::Operation>) -> LocalBoxFuture<'_, Outcome> {
+        Box::pin(conclude(self, ended))
+    }
+
+    /// Cancels the operation, and returns it once it is certain to be done or undone.
+    pub fn cancel(&self) -> LocalBoxFuture<'_, Option<v1::Operation>> {
+        Box::pin(decide(self))
+    }
+
+    /// The database in which to run the statements that reopen the source, and those statements.
+    pub fn reopening(&self) -> (&str, &str) {
+        (&self.closer.outside, &self.closer.reopening)
+    }
+}
+
+async fn conclude(run: &Run<'_>, ended: Option<v1::Operation>) -> Outcome {
+    let is_confirmed = run.stage() == Stage::Confirmed;
+    let decided = match ended {
+        None if is_confirmed => decide(run).await,
+        ended => ended,
+    };
+    let state = decided.as_ref().map(v1::Operation::state);
+    let is_undone = !is_confirmed || matches!(state, Some(State::Undoing | State::Undone));
+    let outcome = match decided {
+        _ if is_undone => Outcome::Undone { reopened: reopen(run).await },
+        Some(operation) if operation.state() == State::Done => Outcome::Active(Box::new(operation)),
+        _ => Outcome::Unknown,
+    };
+    clean_up(run).await;
+    outcome
+}
+
+async fn decide(run: &Run<'_>) -> Option<v1::Operation> {
+    let id = run.operation_id()?;
+    let decided = async {
+        loop {
+            run.caller.cancel(id, CANCEL_REASON).await;
+            match run.look().await {
+                Some(operation) if has_ended(&operation) || operation.state() == State::Undoing => {
+                    return operation;
+                }
+                _ => sleep(POLL_EVERY).await,
+            }
+        }
+    };
+    timeout(DECISION_TIMEOUT, decided).await.ok()
+}
+
+async fn reopen(run: &Run<'_>) -> Result<(), Error> {
+    if within(REOPEN_TIMEOUT, run.closer.reopen()).await? {
+        run.caller.notice("reopened the source");
+    }
+    Ok(())
+}
+
+async fn clean_up(run: &Run<'_>) {
+    match within(CLEAN_UP_TIMEOUT, run.foreign.clean_up()).await {
+        Ok(()) => run.caller.progress("removed the import's publication from the source, and put its replica identities back"),
+        Err(error) => run.caller.notice(&format!(
+            "warning: the source may still have the publication {} and its replica identities: {error}\n  fix: while the \
+             source is open, {CLEAN_UP}",
+            run.foreign.source.name()
+        )),
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let silent = |_| Error::retry("CONNECTION", format!("the source did not answer within {limit:?}"));
+    timeout(limit, work).await.map_err(silent)?
+}

@@ -1,0 +1,48 @@
+//! Why an import cannot follow its source.
+
+use std::io;
+use std::time::Duration;
+
+/// An error of the caller's own, which the import hands back unchanged.
+pub type CallerError = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    #[error("cannot connect to {host} port {port}")]
+    Connect { host: String, port: u16, why: String, has_password: bool },
+    #[error(
+        "the URL leads to a connection pooler, such as PgBouncer, which cannot carry replication or end sessions"
+    )]
+    Pooler,
+    /// `reopening` has the statements that would open it.
+    #[error("the database is closed, perhaps by the switch of an earlier import")]
+    Closed { reopening: String },
+    #[error("it runs PostgreSQL {major}, and {oldest} or later is needed")]
+    SourceTooOld { major: i32, oldest: i32 },
+    /// That import's sessions have this application name.
+    #[error("another import of this database is still running")]
+    StillRunning { application_name: &'static str },
+    /// With PostgreSQL's message.
+    #[error("a statement failed on the source")]
+    Statement(String),
+    #[error("{}: {}", .0.code(), .0)]
+    Database(reeve_database::Error),
+    /// In each attempt, a table was locked just as the copy began.
+    #[error("the dump cannot begin")]
+    Locked { attempts: u32 },
+    /// With the number of bytes.
+    #[error("the source kept more WAL for the import than it may")]
+    RetainedWal(u64),
+    #[error("cannot listen on a loopback port")]
+    Listen(#[source] io::Error),
+    #[error("the connection to the agent was lost")]
+    AgentLost,
+    #[error("{operation} is being undone")]
+    Undoing { operation: String, reason: String },
+    #[error("the tenant was not active within the longest pause")]
+    PauseTooLong,
+    #[error("the operation has not advanced for {0:?}")]
+    Stalled(Duration),
+    #[error("{0}")]
+    Caller(CallerError),
+}

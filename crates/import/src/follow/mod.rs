@@ -1,0 +1,84 @@
+//! Imports a live database while it takes writes, and closes it at the switch.
+//!
+//! ```text
+//! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
+//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
+//! ```
+//! The slot is temporary, so a command that is killed cannot fill the source's disk. It cannot be resumed either.
+//!
+//! A caller opens the [`Foreign`] database, checks its [`Needs`], and awaits [`Run::copy`]. However that ends, also if it
+//! is dropped, the caller then awaits [`Run::conclude`].
+
+mod closing;
+mod copy;
+mod ending;
+mod error;
+mod history;
+mod needs;
+mod source;
+mod switch;
+mod target;
+mod url;
+
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use reeve_client::tunnel::Tunnel;
+use reeve_client::v1;
+
+pub use self::closing::Closer;
+pub use self::copy::Run;
+pub use self::ending::{CANCEL_REASON, Outcome};
+pub use self::error::{CallerError, FollowError};
+pub use self::needs::{Need, Needs, Plan, SLOTS};
+pub use self::source::Foreign;
+pub use self::url::{Address, UrlError};
+use crate::dump::Dump;
+
+/// What the user has chosen for an import.
+pub struct Options {
+    pub slug: String,
+    /// The switch waits for `reeve tenant switch`.
+    pub is_switch_manual: bool,
+    pub max_pause: Option<Duration>,
+    pub transaction_wait: Option<Duration>,
+    /// The import gives up if the source keeps more bytes of WAL than this for it.
+    pub max_retained_wal: u64,
+    pub accept_differences: bool,
+}
+
+/// Work that the caller does for the import.
+pub type Call<'a, T> = LocalBoxFuture<'a, Result<T, CallerError>>;
+
+/// How the import reaches the user, the registry and the agent.
+pub trait Caller: Sync {
+    /// Shows how far the import has come.
+    fn progress(&self, message: &str);
+
+    /// Shows a message that the user must see, also one who has asked for no progress.
+    fn notice(&self, message: &str);
+
+    /// Reads an operation. `None` if no node answers.
+    fn operation<'a>(&'a self, id: &'a str) -> LocalBoxFuture<'a, Option<v1::Operation>>;
+
+    /// Returns the operation once it has ended, however long that takes.
+    fn wait<'a>(&'a self, id: &'a str) -> Call<'a, v1::Operation>;
+
+    /// Asks the registry to undo an operation. Only the operation's state shows whether it does.
+    fn cancel<'a>(&'a self, id: &'a str, reason: &'a str) -> LocalBoxFuture<'a, ()>;
+
+    /// Connects to the agent that listens at these addresses.
+    fn dial(&self, endpoints: Vec<v1::Endpoint>) -> Call<'_, Tunnel>;
+}
+
+/// Creates the tenant from a dump, as an import that does not follow its source would.
+pub trait Loader {
+    /// Begins to dump the source in an exported snapshot. Also returns what to ask of the registry.
+    fn read(&mut self, snapshot: String) -> Call<'_, (Dump, v1::Import)>;
+
+    /// Starts the operation that creates the tenant.
+    fn start(&self, order: v1::Import) -> Call<'_, v1::Operation>;
+
+    /// Sends the dump to the operation's agent.
+    fn upload<'a>(&'a self, dump: Dump, operation: &'a v1::Operation) -> Call<'a, ()>;
+}

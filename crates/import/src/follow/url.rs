@@ -3,12 +3,10 @@
 //! `pg_dump` gets the URL as it is, and the import's own sessions must reach the same server in the same way. What they
 //! cannot do is refused. No error quotes the URL, because it may hold a password.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use percent_encoding::percent_decode_str;
+use reeve_database::libpq::conninfo::{self, ConnInfo};
+use reeve_database::libpq::pgpass::PasswordFile;
 use reeve_database::online::source::APPLICATION_NAME;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
@@ -93,8 +91,7 @@ impl Address {
         }
         let mut take = |name: &str| {
             let default = USED.iter().find(|used| used.0 == name);
-            let value = given.remove(name).filter(|value| !value.is_empty());
-            value.or_else(|| variable(default?.1))
+            given.take(name).or_else(|| variable(default?.1))
         };
         if take("channel_binding").as_deref() == Some("require") {
             let failure = refusal("it does not support channel_binding=require");
@@ -143,10 +140,11 @@ impl Address {
             root_cert,
             client_cert,
         };
-        if let (None, Some(file)) = (&address.password, password_file) {
-            let is_private = fs::metadata(&file).is_ok_and(|file| file.permissions().mode() & 0o077 == 0);
-            let text = fs::read(&file).ok().filter(|_| is_private).unwrap_or_default();
-            address.password = address.find_password(&String::from_utf8_lossy(&text));
+        if address.password.is_none()
+            && let Some(Ok(file)) = password_file.as_deref().map(PasswordFile::read)
+        {
+            let found = file.find(&address.host, address.port, &address.database, &address.user);
+            address.password = found.map(|password| password.as_str().to_owned());
         }
         Ok(address)
     }
@@ -170,102 +168,36 @@ impl Address {
         }
         options
     }
-
-    /// The password on the first line of a password file that matches.
-    fn find_password(&self, file: &str) -> Option<String> {
-        let port = self.port.to_string();
-        let is_default_socket =
-            ["/var/run/postgresql", "/run/postgresql", "/tmp"].contains(&self.host.as_str());
-        file.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
-            let fields = password_fields(line);
-            let [host, line_port, database, user, password, ..] = &fields[..] else {
-                return None;
-            };
-            let matches = |field: &String, value: &str| field == "*" || field == value;
-            let is_match = (matches(host, &self.host) || (is_default_socket && host == "localhost"))
-                && matches(line_port, &port)
-                && matches(database, &self.database)
-                && matches(user, &self.user);
-            is_match.then(|| password.clone())
-        })
-    }
 }
 
-/// The URL's parts and parameters, by libpq's names.
-fn parameters(url: &str) -> Result<BTreeMap<String, String>, UrlError> {
-    let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
-        return Err(refusal("it is not a postgresql:// URL").fix("import a dump without --follow"));
-    };
-    // For libpq, the first @ before any slash ends the login.
-    let (login, rest) = match rest.split_once('@') {
-        Some((login, rest)) if !login.contains('/') => (login, rest),
-        _ => ("", rest),
-    };
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    // It is the rest of a password, which messages would show as the host or the database.
-    if rest.contains('@') {
-        return Err(malformed("it has an @ in its host or database"));
-    }
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let (server, database) = rest.split_once('/').unwrap_or((rest, ""));
-    if server.contains(',') {
-        return Err(several_hosts());
-    }
-    let (host, port) = match server.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((host, port)) => (host, port.strip_prefix(':').unwrap_or(port)),
-        None => server.split_once(':').unwrap_or((server, "")),
-    };
-    let mut found = BTreeMap::new();
-    for (name, value) in
-        [("user", user), ("password", password), ("host", host), ("port", port), ("dbname", database)]
-    {
-        found.insert(name.to_owned(), decode(value)?);
-    }
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = match pair.split_once('=') {
-            Some(("ssl", "true")) => ("sslmode", "require"),
-            Some(pair) => pair,
-            None => return Err(malformed("one of its parameters has no value")),
-        };
-        let (name, value) = (decode(name)?, decode(value)?);
-        if USED.iter().any(|used| used.0 == name) {
-            found.insert(name, value);
-        } else if !IGNORED.contains(&name.as_str())
-            && (name.as_str(), value.as_str()) != ("gssencmode", "disable")
+/// Parses the URL, and refuses the parameters that the import's sessions cannot obey.
+fn parameters(url: &str) -> Result<ConnInfo, UrlError> {
+    let info = ConnInfo::parse_libpq_url(url).map_err(|error| match error {
+        conninfo::Error::Scheme => {
+            refusal("it is not a postgresql:// URL").fix("import a dump without --follow")
+        }
+        conninfo::Error::SeveralHosts => several_hosts(),
+        conninfo::Error::Brackets => refusal(error.to_string()),
+        conninfo::Error::At | conninfo::Error::Percent | conninfo::Error::NoValue => {
+            malformed(&error.to_string())
+        }
+    })?;
+    for (name, value) in &info.parameters {
+        let (name, value) = (name.as_str(), value.as_str());
+        if USED.iter().any(|used| used.0 == name)
+            || IGNORED.contains(&name)
+            || (name, value) == ("gssencmode", "disable")
         {
-            let why = match REFUSED.iter().any(|refused| refused.0 == name) {
-                true => format!("it does not support the parameter {name}"),
-                false => "it does not support one of the parameters".to_owned(),
-            };
-            let supported: Vec<&str> = USED.iter().map(|used| used.0).collect();
-            return Err(refusal(why).fix(format!("use only these: {}", supported.join(", "))));
+            continue;
         }
+        let why = match REFUSED.iter().any(|refused| refused.0 == name) {
+            true => format!("it does not support the parameter {name}"),
+            false => "it does not support one of the parameters".to_owned(),
+        };
+        let supported: Vec<&str> = USED.iter().map(|used| used.0).collect();
+        return Err(refusal(why).fix(format!("use only these: {}", supported.join(", "))));
     }
-    Ok(found)
-}
-
-fn decode(text: &str) -> Result<String, UrlError> {
-    let is_code = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    match percent_decode_str(text).decode_utf8() {
-        Ok(decoded) if text.split('%').skip(1).all(is_code) && !decoded.contains('\0') => {
-            Ok(decoded.into_owned())
-        }
-        _ => Err(malformed("it has a % that does not encode a character")),
-    }
-}
-
-/// Splits a line at the colons that no backslash precedes.
-fn password_fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field, mut characters) = (Vec::new(), String::new(), line.chars());
-    while let Some(character) = characters.next() {
-        match character {
-            ':' => fields.push(std::mem::take(&mut field)),
-            '\\' => field.push(characters.next().unwrap_or('\\')),
-            _ => field.push(character),
-        }
-    }
-    fields.push(field);
-    fields
+    Ok(info)
 }
 
 fn refusal(why: impl Into<String>) -> UrlError {
@@ -282,6 +214,9 @@ fn several_hosts() -> UrlError {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn parse(url: &str, variables: &[(&str, &str)]) -> Result<Address, UrlError> {

@@ -110,7 +110,7 @@ impl Command {
     #[rustfmt::skip]
     pub fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
-        // What can destroy a tenant's data, now or by expiry, needs the right to delete it.
+        // A command that can destroy a tenant's data, now or by expiry, needs the permission to delete the tenant.
         match self {
             Command::AddStore(order) =>
                 Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))

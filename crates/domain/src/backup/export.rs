@@ -28,7 +28,7 @@ pub struct StartMasked {
     pub mask: mask::Request,
 }
 
-/// Starts a draft of masking rules, or a check of these.
+/// Starts drafting masking rules, or checking existing ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartDraft {
@@ -42,7 +42,7 @@ pub struct StartDraft {
 pub struct Export {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<Box<Masking>>,
-    /// It sends no rows, but a draft of rules, or the problems of those in `masking`.
+    /// Instead of rows, the export sends a draft of masking rules, or the problems found in the rules in `masking`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draft: bool,
 }

@@ -31,13 +31,13 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// How the resource of a store or a policy begins in audit records.
+/// The prefix of a store's or a policy's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 /// The code with which an agent reports a missing or changed object.
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
 pub const NO_KEY: &str = "BACKUP_KEY";
-/// Backups of one tenant. No policy keeps as many; a legal hold reaches it after ten years of daily backups.
+/// The most backups of one tenant. No policy keeps this many; a legal hold takes ten years of daily backups to reach it.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -51,7 +51,7 @@ pub struct Catalog {
     pub backups: Vec<Backup>,
     /// Failed backups, whose objects are deleted with the next expiry.
     pub incomplete: Vec<BackupRef>,
-    /// Oldest first.
+    /// Replaced databases that are still kept, oldest first.
     pub kept: Vec<KeptDatabase>,
     /// Why the last backup failed.
     pub backup_failure: Option<Failure>,
@@ -61,18 +61,18 @@ pub struct Catalog {
     /// When a person last cancelled a scheduled operation.
     pub cancelled: Option<Stamp>,
     pub deleted: Option<Box<deleted::DeletedTenant>>,
-    /// The groups that it was on before, oldest first.
+    /// The groups that the tenant was on before, oldest first.
     pub departures: Vec<restore::window::Departure>,
-    /// When a restore, an undo or an online move replaced its database, until the new one has been backed up.
+    /// When a restore, an undo or an online move replaced the database. Cleared once the new one has been backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Stamp>,
-    /// Whether it was suspended when its last deletion began.
+    /// Whether the tenant was suspended when its last deletion began.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_suspended: bool,
-    /// Why the last restore failed, until a restore or a drill succeeds.
+    /// Why the last restore failed. Cleared when a restore or a drill succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_failure: Option<Failure>,
-    /// Where its database was before it was deleted, oldest first. An undeleted tenant inherits them.
+    /// The groups that held the tenant's database before its deletion, oldest first. An undeleted tenant inherits them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<restore::window::Stay>,
 }
@@ -94,7 +94,7 @@ pub struct Backup {
     pub at: BackupRef,
     pub kind: Kind,
     pub status: Status,
-    /// It holds what was committed by then.
+    /// The backup contains everything that was committed by this time.
     pub data_time: Stamp,
     /// When it was last read in full.
     pub verified: Stamp,
@@ -105,7 +105,7 @@ pub struct Backup {
     /// The tenant's schema version in the registry, if the dump's migration history gave another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_version: Option<u32>,
-    /// `None`: it has only been read back.
+    /// The result of the last attempt to restore it. `None`: it has only been read back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<verify::Load>,
     /// It is also in its store's copy.
@@ -131,12 +131,12 @@ pub enum Status {
     Damaged,
     /// Its objects are being deleted.
     Expiring,
-    /// It cannot be read without the tenant's key, and may well be intact.
+    /// The tenant's key is missing, so the backup cannot be read. It may still be intact.
     NoKey,
 }
 
 impl Status {
-    /// What the failure of an operation that read a backup says about that backup.
+    /// The status that a backup gets when an operation that read it has failed.
     fn after_failure(state: &State, operation: &Operation) -> Option<Status> {
         match operation.reason.as_str() {
             DAMAGED => Some(Status::Damaged),
@@ -186,7 +186,7 @@ impl Catalog {
         self.backups.iter().rfind(|backup| backup.protects())
     }
 
-    /// What came of loading a backup. Before cluster version 10, only the tenant's last drill was recorded.
+    /// The result of the last attempt to load a backup. Before cluster version 10, only the tenant's last drill was recorded.
     pub fn last_load(&self, backup: &Backup) -> Option<verify::Load> {
         let drill = self.drill.as_ref().filter(|drill| drill.backup == backup.at.id);
         backup.load.or(drill.map(verify::Drill::load))
@@ -197,7 +197,7 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
-    /// The newest backup that lacks its key, unless a later one has been read. Earlier ones probably lack it too.
+    /// The newest backup whose key is missing, unless a later one is verified. Earlier ones probably lack the key too.
     fn without_key(&self) -> Option<&Backup> {
         let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
@@ -217,7 +217,7 @@ impl Catalog {
         }
     }
 
-    /// Why an operation that has ended failed. A cancellation is no failure; one by a person delays the schedule.
+    /// Why an ended operation failed. A cancellation is not a failure, but one by a person delays the schedule.
     fn failure_of(&mut self, operation: &Operation, at: Stamp) -> Option<Failure> {
         if operation.reason == operation::CANCELLED {
             self.cancelled = Some(at);
@@ -227,7 +227,7 @@ impl Catalog {
 }
 
 impl Failure {
-    /// Of an operation that has ended. `None` if it succeeded, or was stopped on purpose.
+    /// The failure of an ended operation. `None` if it succeeded, or was stopped on purpose.
     fn of(operation: &Operation, at: Stamp) -> Option<Failure> {
         let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
         (operation.status == OperationStatus::Undone && !was_stopped)
@@ -253,7 +253,7 @@ pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
 /// How many names an agent may ask [`unlisted_databases`] about in one call.
 pub const UNLISTED_QUERY_MAX: usize = 1_000;
 
-/// Those of the replaced databases on a group's server that are neither kept there nor made by an open operation.
+/// Filters the replaced databases on a group's server to those that no catalog lists and no open operation is creating.
 pub fn unlisted_databases(state: &State, group: &Name, mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| {
         let tenant = name.split("_old_").next().and_then(|id| TenantId::parse(id).ok());
@@ -267,7 +267,7 @@ pub fn unlisted_databases(state: &State, group: &Name, mut names: Vec<String>) -
     names
 }
 
-/// The backups that an agent's open steps name. It gets the stores and keys of these, and of no others.
+/// The backups that an agent's open steps use. The agent gets store credentials and keys only for these.
 pub fn open_to<'a>(state: &'a State, agent: &Name) -> impl Iterator<Item = &'a BackupRef> + use<'a> {
     operation::assigned_to(state, agent).flat_map(Operation::backups)
 }
@@ -287,11 +287,11 @@ pub fn find<'a>(state: &'a State, tenant: &TenantId, id: Option<&BackupId>) -> R
         .ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no backup {id}")))
 }
 
-/// Changes a tenant's catalog. One with nothing in it takes no room in State.
+/// Changes a tenant's catalog. An empty catalog is removed from State.
 pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(&mut Catalog) -> T) -> T {
     let known = state.backups.remove(tenant);
     let mut catalog = known.map(Arc::unwrap_or_clone).unwrap_or_default();
-    // Before the change, which may remove a store's last backup.
+    // Mark the stores first, because the change may remove a store's last backup.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3 {
         for name in catalog.backups.iter().map(|backup| &backup.at.store) {
             if let Some(store) = state.backup_stores.get(name).filter(|store| !store.has_held_backups) {

@@ -8,7 +8,7 @@ use crate::machine::operation::{self, Cancel, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// Scheduled backups that a policy may keep of one tenant. This bounds the size of State.
+/// The most scheduled backups that a policy may keep of one tenant. This bounds the size of State.
 pub const KEPT_BY_POLICY_MAX: u64 = 1_000;
 
 /// When a tenant is backed up, and how long its backups are kept.
@@ -19,7 +19,7 @@ pub struct Policy {
     pub every_ms: u64,
     /// Every backup is kept for this many days.
     pub daily: u32,
-    /// The first backup of each week, month and year is kept for this many of them.
+    /// For how many weeks the first backup of each week is kept. `monthly` and `yearly` work the same way.
     pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
@@ -82,13 +82,13 @@ pub fn of(state: &State, tenant: &TenantId) -> Policy {
     own.or(state.backup_policy).unwrap_or_default()
 }
 
-/// Changes a policy. What is `None` keeps its value.
+/// Changes a policy. A field that is `None` keeps its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
     /// `None`: the fleet's default.
     pub tenant: Option<TenantId>,
-    /// First goes back to the default.
+    /// Reset the policy to the default before applying the other fields.
     pub reset: bool,
     pub every_ms: Option<u64>,
     pub daily: Option<u32>,
@@ -174,7 +174,7 @@ pub fn is_held(state: &State, tenant: &TenantId) -> bool {
     }
 }
 
-/// A new hold also cancels the tenant's expiry, and its deletion if that has not dropped anything yet.
+/// Places or lifts a hold. A new hold cancels the tenant's expiry, and also a deletion that has not dropped anything yet.
 pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change, Refusal> {
     let id = &order.tenant;
     deleted::slug_of(state, id)?;

@@ -14,8 +14,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 
-/// Failed backups of one tenant that are remembered for cleaning up. A store that is down makes many, and holds nothing
-/// of them.
+/// The most failed backups per tenant that are recorded for cleanup. A store that is down causes many failures, but they
+/// leave nothing in it to clean up.
 const INCOMPLETE_MAX: usize = 4;
 
 /// Starts a backup.
@@ -72,7 +72,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
     task::start(state, at, actor, new)
 }
 
-/// What a schedule starts gives way to what a person asks for.
+/// Scheduled operations have a lower priority than those that a person requests.
 pub(crate) fn scheduling(scheduled: bool) -> SchedulingOptions {
     SchedulingOptions {
         queue: true,

@@ -45,7 +45,7 @@ pub struct Drill {
     pub schema_version: Option<u32>,
 }
 
-/// What came of loading a backup, and when.
+/// The result and the time of an attempt to load a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Load {
     /// A drill restored it, and found no difference.
@@ -64,7 +64,7 @@ impl Drill {
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    // The key may have been put back.
+    // By default, retry the backup whose key was missing: the key may have been put back.
     let without_key = state.backups.get(&order.tenant).and_then(|catalog| catalog.without_key());
     let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
     let backup = super::find(state, &order.tenant, id)?.at.clone();
@@ -93,7 +93,7 @@ impl Workflow for Verify {
     }
 }
 
-/// Records what an operation that has ended found out about a backup. If it loads the backup, that counts as a drill.
+/// Records what an ended operation found out about a backup. An operation that loads the backup counts as a drill.
 pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup: &BackupRef, passed: bool) {
     let load = operation.step(Goal::LoadDatabase);
     let took_ms = load.and_then(|step| Some(step.ended?.millis_since(step.started?)));
@@ -103,7 +103,7 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
         false => super::Status::after_failure(state, operation),
     };
     super::edit(state, &operation.tenant, |catalog| {
-        // A drill that only lacked the key says nothing about the backup, once the key is back.
+        // The key is back, so forget a drill that failed only for lack of it.
         if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
             catalog.drill.take_if(|drill| drill.backup == backup.id && drill.error.is_some());
         }
@@ -138,10 +138,10 @@ pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation
     if !has_outcome || state.cluster.version < version::RELEASE_0_2 {
         return;
     }
-    // A step that fails is the last one that was tried.
+    // The failed step is the last one that was tried.
     let mut tried = operation.steps.iter().filter(|step| step.attempt > 0);
     let last = tried.rfind(|step| step.goal != Goal::ProveAbsence);
-    // These say nothing about the backup.
+    // These failures do not mean that the backup is bad.
     let is_outage = ["BACKUP_STORE", "CREDENTIAL", "NO_SPACE"].contains(&operation.reason.as_str())
         || super::Status::after_failure(state, operation) == Some(super::Status::NoKey);
     let load_failed =

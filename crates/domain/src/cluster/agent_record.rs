@@ -2,7 +2,7 @@
 //!
 //! They are used to recover when the registry is lost.
 //!
-//! Deliberately absent: display names, labels, and the key of a tenant's audit records, which must stay destroyable.
+//! They omit display names, labels, and the key of a tenant's audit records, so that this key can still be destroyed.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,13 @@ use crate::tenant::credential::Credential;
 use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
 
-/// The layout that is written today.
+/// The current version of the record format.
 pub const FORMAT: u32 = 1;
 
-/// No number that was ever said is larger: a registry that counts a million a second is there after 140 years.
+/// The largest number that a record may contain. Counting a million per second would take 140 years to reach it.
 pub const NUMBER_MAX: u64 = 1 << 52;
 
-/// A number that no registry gave.
+/// A record contains a number that is too large to come from a working registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "its {what} is {number}, above the maximum of {NUMBER_MAX}: it was forged, or its registry was faulty"
@@ -34,30 +34,30 @@ pub struct NumberOutOfRange {
     pub number: u64,
 }
 
-/// One thing that the registry said to one agent.
+/// One record that the registry sent to one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Statement {
     pub format: u32,
     pub cluster: String,
     pub cluster_id: String,
-    /// To whom it was said.
+    /// The agent that received it.
     pub agent: Name,
-    /// Of what it says; of two on one subject the newer holds.
+    /// The revision of its content. Of two records about one subject, the newer wins.
     pub revision: Revision,
-    /// When it was said.
+    /// When it was made.
     pub at: Stamp,
     pub said: StatementBody,
 }
 
-/// What was said.
+/// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatementBody {
     /// The agent's own group.
     Group(Box<HostedGroup>),
-    /// A tenant is placed on the agent's group, or has left it for the group that this names.
+    /// A tenant that is on the agent's group, or that has moved from there to the group in its placement.
     Hosts(Box<HostedTenant>),
-    /// It is not any more, and never will be again under this id.
+    /// The tenant was deleted. Its id is never used again.
     Gone(TenantId),
 }
 
@@ -67,10 +67,10 @@ pub enum StatementBody {
 pub struct HostedGroup {
     pub group: Group,
     pub region: Region,
-    /// Left out for a group that never had a standby.
+    /// Omitted for a group that never had a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
-    /// Opens the passwords in records that are newer than any backup. Left out for agents that cannot read it.
+    /// Decrypts the passwords in records that are newer than any backup. Omitted for agents that cannot read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
     /// Set for an external group. It lacks the provider's CA, which the acting agent reports again.
@@ -99,7 +99,7 @@ pub struct HostedTenant {
     pub created: Stamp,
 }
 
-/// Whom a statement is about.
+/// The tenant or group that a record is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
     Group(Name),
@@ -116,7 +116,7 @@ impl std::fmt::Display for Subject {
 }
 
 impl Statement {
-    /// Whether its numbers can be: one from beyond would leave no room for all that comes after it.
+    /// Checks that no number exceeds [`NUMBER_MAX`]. A larger one could make later counting overflow.
     pub fn check(&self) -> Result<(), NumberOutOfRange> {
         let own = [("revision", self.revision.0), ("time", self.at.0)];
         let body = match &self.said {
@@ -138,7 +138,7 @@ impl Statement {
 }
 
 impl StatementBody {
-    /// Whom it is about.
+    /// The tenant or group that it is about.
     pub fn subject(&self) -> Subject {
         match self {
             StatementBody::Group(hosting) => Subject::Group(hosting.group.name.clone()),
@@ -149,7 +149,7 @@ impl StatementBody {
 }
 
 impl HostedTenant {
-    /// What an agent needs to hear of a tenant.
+    /// The part of a tenant that goes into its agent's record.
     pub fn of(tenant: &Tenant) -> HostedTenant {
         let tenant = tenant.clone();
         HostedTenant {
@@ -172,7 +172,7 @@ impl HostedTenant {
     }
 }
 
-/// Whether a host hears the same of both. Each field of a tenant is named, so that a new one cannot be forgotten.
+/// Whether both tenants would produce the same record. Every field is named, so that a new one cannot be forgotten.
 pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,
@@ -197,7 +197,7 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
         modified: _,
         operation: _,
         dispute: _,
-        // It is tried again there.
+        // Records omit this: a restored registry checks readiness again.
         unready: _,
         digest: _,
     } = one;
@@ -208,7 +208,7 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
         && (credential, legal_hold, created) == (&other.credential, &other.legal_hold, &other.created)
 }
 
-/// What a tenant's host is to hear of it; nothing while this State does not know it: it may be behind.
+/// The record about a tenant for a group's agents. `None` for an unknown tenant, since this State may be stale.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
         Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
@@ -220,7 +220,7 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
     }
 }
 
-/// What an agent is to hear of its own group.
+/// The record about a group for its own agents.
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody)> {
     let region = state.regions.get(&group.region)?.clone();
     let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);
@@ -242,7 +242,7 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
     ))
 }
 
-/// Makes a statement of it.
+/// Wraps a record's content in a [`Statement`] for one agent.
 pub fn state_to(
     state: &State,
     agent: &Name,

@@ -12,7 +12,7 @@ use crate::machine::state::{Change, Node, State};
 use crate::secret::Sealed;
 use crate::values::Name;
 
-/// The beginning of a cluster.
+/// Creates the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapCluster {
@@ -31,7 +31,7 @@ pub struct BootstrapCluster {
     pub node: NodeId,
     pub api_address: String,
     pub peer_address: String,
-    /// The version that the cluster begins with: the founding program's own. Programs that knew one only named none.
+    /// The initial cluster version, which is that of the bootstrapping node. Releases that had only one version omit it.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

@@ -20,9 +20,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 
-/// What audit records call the CA.
+/// The resource name of the CA in audit records.
 pub const RESOURCE: &str = "ca";
-/// How many of those that are behind a refusal names.
+/// The most lagging principals and tokens that a refusal names.
 const NAMED_MAX: usize = 3;
 
 /// What the registry holds of the CA, in addition to the certificates and the issuing key in `Cluster`.
@@ -100,11 +100,11 @@ pub struct Renew {
     pub root_key: Option<Sealed>,
 }
 
-/// What must hold before a step that would cut off a principal that is behind.
+/// The conditions for a step that would cut off any principal that has not caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
-    /// The shortest stage. One process confirms for its principal, and the others need this long to follow.
+    /// The minimum length of a stage. One process confirms for its principal, and its other processes need time to follow.
     pub settle_ms: u64,
     pub force: bool,
 }
@@ -140,7 +140,7 @@ impl fmt::Display for Behind {
 }
 
 impl Ca {
-    /// Whether it is left out of State.
+    /// Whether nothing is set, in which case State omits this field.
     pub fn is_empty(&self) -> bool {
         *self == Ca::default()
     }
@@ -180,8 +180,8 @@ pub fn root_pem(state: &State) -> &str {
     }
 }
 
-/// Those that have not caught up with the present stage. A principal whose certificate has expired needs a join token
-/// in any case, and is left out. So are API tokens and people who use single sign-on, which have nothing to renew.
+/// The principals and tokens that have not caught up with the present stage. This excludes principals with an expired
+/// certificate, which need a join token anyway, and API tokens and single sign-on users, which have nothing to renew.
 pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     let Some(rotation) = &state.ca.rotation else {
         return Vec::new();
@@ -326,7 +326,7 @@ fn end(state: &mut State) -> Option<Hierarchy> {
 }
 
 impl Gate {
-    /// Refuses while anyone is behind, or the stage is too young.
+    /// Refuses while a principal or token has not caught up, or the stage has not lasted long enough.
     pub fn check(self, state: &State, now: Stamp) -> Result<(), Refusal> {
         let Some(rotation) = state.ca.rotation.as_ref().filter(|_| !self.force) else {
             return Ok(());

@@ -16,7 +16,7 @@ pub struct GiveUp {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub etag: String,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
 }
 

@@ -1,4 +1,4 @@
-//! The final backup of a tenant that is being deleted, what is remembered of it afterwards, and bringing it back.
+//! Takes a tenant's final backup before deletion, keeps a record of the deleted tenant, and undeletes it.
 
 pub mod give_up;
 
@@ -26,7 +26,7 @@ use crate::values::{Cidr, Claim, Name, Slug};
 #[serde(deny_unknown_fields)]
 pub struct DeletedTenant {
     pub at: Stamp,
-    /// Where it was.
+    /// The group that it was last on.
     pub group: Name,
     pub legal_hold: bool,
     pub profile: Profile,
@@ -40,7 +40,7 @@ pub struct Profile {
     pub display_name: String,
     pub regions: Vec<Name>,
     pub class: Class,
-    /// Without the slug.
+    /// Its claims other than the slug.
     pub claims: Vec<Claim>,
     pub channel: Name,
     pub allowlist: Vec<Cidr>,
@@ -64,7 +64,7 @@ pub struct Identity {
 }
 
 impl Profile {
-    /// Of a tenant, which may have been deleted.
+    /// The profile of a tenant, which may have been deleted.
     pub(super) fn of(state: &State, id: &TenantId) -> Result<Profile, Refusal> {
         if let Some(deleted) = get(state, id) {
             return Ok(deleted.profile.clone());
@@ -142,7 +142,7 @@ pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
     Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
 }
 
-/// Whether this is the catalog of a deleted tenant of which something is left to restore or to delete.
+/// Whether this catalog belongs to a deleted tenant that still has data to restore or to delete.
 pub(super) fn is_remembered(state: &State, catalog: &Catalog) -> bool {
     catalog.deleted.as_ref().is_some_and(|deleted| {
         let policy = catalog.policy.or(state.backup_policy).unwrap_or_default();
@@ -158,13 +158,13 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
         return;
     };
     let was_suspended = tenant.status == tenant::Status::Suspended;
-    // Without a store there is no undelete, and the cluster version may be from before backups.
+    // Without a store there is no undelete, and the cluster version may predate backups.
     if !state.backup_stores.is_empty() {
         super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
     }
 }
 
-/// Called just before a tenant is removed. Its group has dropped its replaced databases with it.
+/// Records a tenant just before it is removed. Its replaced databases have been dropped along with it.
 pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     let Ok(profile) = Profile::of(state, &tenant.id) else {
         return;
@@ -185,16 +185,16 @@ pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     };
 }
 
-/// A deletion that first takes a backup, and loads it once. Until both have succeeded, the deletion can be undone.
+/// A deletion that first takes a backup and test-restores it. Until both have succeeded, the deletion can be undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FinalBackup {
     pub take: Take,
-    /// What the tenant goes back to if the backup fails. Set when the operation begins.
+    /// The status that the tenant returns to if the backup fails. Set when the operation begins.
     pub status: Option<tenant::Status>,
 }
 
-/// Opens the deletion of a tenant that has a store. Clients are cut off before the backup, so it has their last commit.
+/// Starts deleting a tenant that has a store. Clients are cut off first, so that the backup has their last commit.
 pub(crate) fn delete_with_backup(
     state: &mut State,
     at: Stamp,
@@ -207,7 +207,7 @@ pub(crate) fn delete_with_backup(
         Goal::CloseDoors,
         Goal::TakeBackup,
         Goal::LoadDatabase,
-        // This drops the loaded database too.
+        // This also drops the database of the test restore.
         Goal::DropDatabase,
         Goal::DropRoles,
         Goal::ProveAbsence,
@@ -250,7 +250,7 @@ impl Workflow for FinalBackup {
             verify::record(state, at, operation, &self.take.backup, load.state == StepState::Done);
         }
         if let Some(status) = self.status.filter(|_| operation.status == operation::Status::Undone) {
-            // The tenant is there: this operation holds it.
+            // This cannot fail: the operation holds the tenant, so it exists.
             let _ = state.set_status(&operation.tenant, at, status);
         }
     }
@@ -274,7 +274,7 @@ impl Workflow for FinalBackup {
 pub struct Undelete {
     pub tenant: TenantId,
     pub identity: Identity,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -294,7 +294,7 @@ pub(super) fn undelete(
     restore::into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
 }
 
-/// Gives an undeleted tenant the backups, the window, the policy, the hold, the status and the principals of the one that it was.
+/// Gives an undeleted tenant the backups, restore window, policy, legal hold, status and principals that it had before.
 pub(super) fn inherit(
     state: &mut State,
     at: Stamp,

@@ -1,4 +1,4 @@
-//! Tenants that are copies of others: making one with rules or an expiry, and deleting it when that has come.
+//! Creates masked or expiring copies of tenants, and deletes the copies that have expired.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ pub const LIFETIME_MS_MAX: u64 = 3_650 * 86_400_000;
 pub struct TenantCopy {
     pub original: TenantId,
     pub masked: bool,
-    /// `None`: it is kept.
+    /// `None`: the copy does not expire.
     pub expires: Option<Stamp>,
 }
 
@@ -38,11 +38,11 @@ pub struct MakeCopy {
 #[serde(deny_unknown_fields)]
 pub struct SetExpiry {
     pub tenant: TenantId,
-    /// From now. `None`: it is kept.
+    /// Counted from now. `None`: the copy does not expire.
     pub lifetime_ms: Option<u64>,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
-    /// Jobs and change streams no longer skip it.
+    /// Jobs and change streams stop skipping the copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub go_live: bool,
 }
@@ -124,7 +124,7 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
     state.edit_tenant(&tenant.id, at, |_| Ok(()))
 }
 
-/// For a restored registry: a person may have decided to keep a copy after the registry's backup was made.
+/// Cancels every copy's expiry after a registry restore, since an operator may have done so after the registry's backup.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
     let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));
@@ -141,7 +141,7 @@ pub fn due(state: &State, now: Stamp) -> impl Iterator<Item = &TenantId> {
     state.masks.copies.keys().filter(move |id| is_due(state, id, now))
 }
 
-/// A copy waits for its legal hold to be lifted, and for the operation that holds it.
+/// Whether a copy should be deleted now. One that is under a legal hold, or held by an operation, must wait.
 fn is_due(state: &State, id: &TenantId, now: Stamp) -> bool {
     let expires = state.masks.copies.get(id).and_then(|copy| copy.expires);
     expires.is_some_and(|expires| expires <= now)

@@ -1,6 +1,6 @@
 //! Masked copies and exports, and copies that expire.
 //!
-//! Only an agent sees rows, so only it can compare rules with columns. The registry passes them on.
+//! Only agents see rows, so only they can check rules against columns. The registry just passes the rules on.
 
 pub mod copy;
 pub mod rules;
@@ -15,7 +15,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::secret::Sealed;
 
-/// What an agent lists with its steps if it can mask.
+/// The capability that an agent reports if it can mask.
 pub const CAPABILITY: &str = "mask";
 
 /// What the registry keeps about copies and their keys.
@@ -24,7 +24,8 @@ pub const CAPABILITY: &str = "mask";
 pub struct Masks {
     /// The tenants that were made as copies of others.
     pub copies: OrdMap<TenantId, copy::TenantCopy>,
-    /// The keys that callers supplied, until their operations end. An operation itself is archived, beyond rotation.
+    /// The keys that callers supplied, until their operations end. They are not kept in the operation, because key
+    /// rotation cannot reach an archived operation.
     pub keys: OrdMap<OperationId, Sealed>,
 }
 
@@ -33,7 +34,7 @@ pub struct Masks {
 #[serde(deny_unknown_fields)]
 pub struct Request {
     pub rules: Rules,
-    /// `None`: the agent makes a random one.
+    /// The masking key. `None`: the agent generates a random one.
     pub key: Option<Sealed>,
 }
 

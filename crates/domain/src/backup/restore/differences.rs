@@ -6,7 +6,7 @@ use crate::values::Name;
 
 /// The reason of an operation whose load found differences.
 pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
-/// An agent lists this with its steps if it records definitions and row hashes, compares them, and can accept differences.
+/// The capability that an agent reports if it records and compares definitions and row hashes, and can accept differences.
 pub const CAPABILITY: &str = "accept_differences";
 /// How many differences an operation keeps.
 pub const KEPT_MAX: usize = 50;
@@ -17,7 +17,7 @@ pub fn is_supported(state: &State, group: &Name) -> bool {
     primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY))
 }
 
-/// An older agent would ignore the request to accept differences.
+/// Refuses a group with an older agent, which would ignore the request to accept differences.
 pub(crate) fn check_supported(state: &State, group: &Name) -> Result<(), Refusal> {
     match is_supported(state, group) {
         true => Ok(()),

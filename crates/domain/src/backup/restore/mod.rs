@@ -35,7 +35,7 @@ use crate::relocation::whole_server::ServerRestore;
 use crate::tenant::{self, Create, Tenant};
 use crate::values::{Name, Slug};
 
-/// Replaced databases that one tenant may have. Each is a full copy on its group's disks.
+/// The most replaced databases that one tenant may have. Each is a full copy on its group's disks.
 pub const KEPT_MAX: usize = 8;
 
 /// What a person asks to restore.
@@ -46,7 +46,7 @@ pub enum Point {
     Backup(BackupId),
     /// Microseconds since the Unix epoch.
     Time(i64),
-    /// The last time that the WAL archive holds of the tenant.
+    /// The latest time to which the WAL archive can restore the tenant.
     LatestTime,
 }
 
@@ -88,15 +88,15 @@ pub enum Source {
     Server(ServerRestore),
 }
 
-/// What becomes of the database.
+/// What the loaded database is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Purpose {
-    /// It replaces the tenant's own, which is kept.
+    /// It replaces the tenant's current database, which is kept.
     Replace,
-    /// It is a new tenant's first, from a dump or from a backup of this tenant.
+    /// It becomes a new tenant's database. It comes from a dump, or from a backup of the given tenant.
     NewTenant(Option<TenantId>),
-    /// It is the first of a new tenant that takes the place of this deleted one.
+    /// It becomes the database of a new tenant that replaces the given deleted tenant.
     Undelete(TenantId),
     /// The tenant has left a lost group, and goes back to it with this status if the operation fails.
     Recover { from: Name, status: tenant::Status },
@@ -109,7 +109,7 @@ pub struct Restore {
     pub source: Source,
     pub purpose: Purpose,
     pub loaded: Option<Loaded>,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -126,10 +126,10 @@ pub struct Loaded {
     pub schema_version: u32,
     pub schema_checksum: String,
     pub rows: u64,
-    /// The first of the differences that were accepted.
+    /// The differences that were accepted, or the first few of many.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<String>,
-    /// Versions that the database has beyond a missing one.
+    /// Schema versions that the database has applied after a gap in its migration history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_versions: Vec<u32>,
 }
@@ -141,10 +141,10 @@ pub struct Replace {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub point: Point,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -155,7 +155,7 @@ pub struct Replace {
 pub struct Undo {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
 }
@@ -168,7 +168,7 @@ pub struct CloneTenant {
     pub point: Point,
     pub slug: Slug,
     pub identity: Identity,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -178,9 +178,9 @@ pub struct CloneTenant {
 #[serde(deny_unknown_fields)]
 pub struct Import {
     pub create: Create,
-    /// `None`: as the dump's migration history says.
+    /// `None`: the version is read from the dump's migration history.
     pub schema_version: Option<u32>,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
     /// Set if the client applies the source's changes after the dump.
@@ -196,9 +196,9 @@ pub struct Recover {
     pub operation: OperationId,
     pub from: Name,
     pub to: Name,
-    /// Uses its last verified backup, also if the lost group has a WAL archive.
+    /// Use the last verified backup, even if the lost group has a WAL archive.
     pub from_backup: bool,
-    /// Goes on although the loaded database differs from its source.
+    /// Continue even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -219,7 +219,7 @@ pub(super) fn undo(state: &mut State, at: Stamp, actor: &str, order: Undo) -> Re
 
 fn last_kept<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a KeptDatabase, Refusal> {
     let last = state.backups.get(&tenant.id).and_then(|c| c.kept.last());
-    // What a move left behind has lost its owner and its grants.
+    // A database that a move left behind cannot be swapped in: it has lost its owner and its grants.
     last.filter(|kept| Some(kept.replaced) > window::arrival(state, &tenant.id))
         .filter(|kept| kept.group == tenant.placement.group && !kept.dropping)
         .ok_or_else(|| {
@@ -241,7 +241,7 @@ pub(crate) fn clone_tenant(
         claims: Vec::new(),
         ..Profile::of(state, &order.original)?
     };
-    // Policies that protect the original's data by its labels must protect the copy too.
+    // Label-based policies that protect the original's data must protect the copy too.
     if !state.policies.are_in_force() {
         profile.labels.clear();
     }
@@ -276,7 +276,7 @@ pub(super) fn into_new_tenant(
         create.encrypted = state.encryption.tenants.contains(original);
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
-    // The original may have been recovered in another region, because its home was lost.
+    // The original may have been recovered in another region, because its home region was lost.
     let fallback = match &restore.purpose {
         Purpose::NewTenant(Some(original))
             if state.cluster.version >= crate::cluster::version::RELEASE_0_3 =>
@@ -297,8 +297,8 @@ pub(super) fn into_new_tenant(
     restore.start(state, at, actor, operation, tenant, scheduling)
 }
 
-/// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
-/// Without a `source`, it is the end of the WAL archive or the last backup.
+/// Starts a recovery. The tenant is placed on its new group at once, so that this group's agents get its credential and
+/// HBA rules. `source` defaults to the end of the WAL archive or the last backup.
 pub(crate) fn recover(
     state: &mut State,
     at: Stamp,
@@ -315,7 +315,7 @@ pub(crate) fn recover(
         return Err(tenant.wrong_state(&next));
     }
     group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
-    // If the target of an earlier recovery is lost too, the data is still that of the group before it.
+    // If the target of an earlier recovery is lost too, the data still comes from the group that was lost first.
     let (from, status) = match state.holder(&tenant.id).and_then(|o| o.task.as_deref()) {
         Some(Task::Restore(Restore { purpose: Purpose::Recover { from, status }, .. })) => {
             (from.clone(), *status)
@@ -390,7 +390,7 @@ impl Source {
         })
     }
 
-    /// The restored database holds what was committed by then.
+    /// The time up to which the restored database contains commits.
     pub fn data_time(&self) -> Option<Stamp> {
         match self {
             Source::Backup { data_time, .. } => Some(*data_time),
@@ -465,7 +465,7 @@ impl Restore {
         task::start(state, at, actor, new)
     }
 
-    /// An archive whose own group is lost would be replayed on the copy's host, unmasked.
+    /// Refuses a masked copy from a lost group's archive, which would be replayed unmasked on the copy's host.
     fn check_can_mask(&self, state: &State, copy: &TenantId) -> Result<(), Refusal> {
         if matches!(self.source, Source::Archive { .. })
             && self.executor(state, Goal::TakeBackup) == Executor::Primary
@@ -477,7 +477,7 @@ impl Restore {
         mask::check_supported(state, copy)
     }
 
-    /// Checks the groups that get a new copy of the data. One that replays an archive gets every tenant in it.
+    /// Checks the encryption of the groups that receive data. A group that replays an archive receives all tenants in it.
     fn check_encryption(&self, state: &State, tenant: &Tenant) -> Result<(), Refusal> {
         let is_required = encryption::is_required_by(state, tenant);
         let own = state.group(&tenant.placement.group)?;
@@ -496,7 +496,7 @@ impl Restore {
             .map_or(Ok(()), |why| Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`"))))
     }
 
-    /// Only the primary that writes an archive can send its last WAL there on demand.
+    /// Chooses the agent for a step. Only the primary that writes an archive can flush its last WAL there on demand.
     fn executor(&self, state: &State, goal: Goal) -> Executor {
         match (&self.source, goal) {
             (Source::Archive { archive, .. }, Goal::TakeBackup)
@@ -549,7 +549,7 @@ impl Restore {
                 window::depart(state, at, tenant, from);
                 super::edit(state, tenant, |catalog| {
                     catalog.kept.retain(|kept| kept.group != *from);
-                    // Its last backup may be from after that time.
+                    // The last backup may be newer than the restored time, so a new backup is due.
                     if let Source::Server(ServerRestore { micros: Some(_), .. })
                     | Source::Archive { micros: Some(_), .. } = self.source
                     {
@@ -564,7 +564,7 @@ impl Restore {
 }
 
 impl Workflow for Restore {
-    /// Only a replacement waits for its tenant; the others hold theirs from the start.
+    /// Only a replacement needs this check, because it may be queued. Other restores hold their tenant from the start.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;
@@ -637,7 +637,7 @@ impl Workflow for Restore {
         {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
-        // A masked load is not compared with its backup, and may fail by its rules: it says nothing about the backup.
+        // A masked load proves nothing about the backup: it is not compared with it, and may fail because of its rules.
         if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
             // After an undelete, the backups have passed to the new tenant.
             let is_undeleted =
@@ -646,7 +646,7 @@ impl Workflow for Restore {
             verify::record_restore(state, at, operation, tenant);
         }
         if let (Purpose::Recover { from, status }, Status::Undone) = (&self.purpose, operation.status) {
-            // The tenant is there: this operation holds it.
+            // This cannot fail: the operation holds the tenant, so it exists.
             let _ = state.set_placement(&operation.tenant, at, from);
             let _ = state.set_status(&operation.tenant, at, *status);
         }

@@ -11,9 +11,9 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Former groups that are remembered of one tenant.
+/// The most former groups that are recorded for one tenant.
 const DEPARTURES_MAX: usize = 8;
-/// Ranges that a refusal names.
+/// The most ranges that a refusal names.
 const NAMED_MAX: usize = 4;
 
 /// A tenant has left a group.
@@ -24,41 +24,41 @@ pub struct Departure {
     pub at: Stamp,
 }
 
-/// The time that a database which has since been dropped spent on one group.
+/// The period that a database, since dropped, spent on one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stay {
-    /// The id that its tenant had, which is its name in the WAL archive.
+    /// The id that the tenant had then, which is the database's name in the WAL archive.
     pub database: TenantId,
     pub group: Name,
     pub arrived: Stamp,
     pub left: Stamp,
 }
 
-/// Part of a tenant's window.
+/// One range of times to which a tenant can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part<'a> {
     pub range: Range,
-    /// It ends now, and grows.
+    /// The range extends to the present and is still growing.
     pub is_open: bool,
-    /// False for the times after the last report of an archive that may have grown since.
+    /// False for a range that lies after the archive's last report, and that the archive may or may not cover.
     pub is_confirmed: bool,
-    /// The end of the archive is in it, wherever that is by now.
+    /// The range includes the current end of the archive.
     pub holds_end: bool,
     pub archive: &'a ArchiveRef,
     /// The id that the tenant had then.
     pub database: &'a TenantId,
 }
 
-/// What can be restored of a tenant's present database, oldest first. It reaches into the archives of the groups that it
-/// was on before.
+/// The restore window of a tenant's present database, oldest part first. It includes the archives of the tenant's
+/// former groups.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>> {
     stays(state, tenant)
         .flat_map(|(group, arrived, left)| parts(state, &tenant.id, group, arrived, left, now))
         .collect()
 }
 
-/// What can be restored of a tenant that may have been deleted, or deleted and undeleted, oldest first.
+/// Like [`of`], but includes the time before a deletion, for a deleted or undeleted tenant.
 pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<Part<'a>> {
     let former = deleted_tenants::stays(state, id).iter();
     let mut all: Vec<Part> = former.flat_map(|stay| stay.parts(state, now)).collect();
@@ -81,7 +81,7 @@ pub(crate) fn stays<'a>(
 }
 
 impl Stay {
-    /// What its group's archives still hold of it.
+    /// The parts of this stay that the group's archives still cover.
     pub(crate) fn parts<'a>(&'a self, state: &'a State, now: Stamp) -> Vec<Part<'a>> {
         parts(state, &self.database, &self.group, self.arrived, Some(self.left), now)
     }
@@ -146,7 +146,7 @@ pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> 
     Some(why)
 }
 
-/// The same of a tenant that may have been deleted.
+/// Like [`why_closed`], for a tenant that may have been deleted.
 pub fn why_closed_of(state: &State, id: &TenantId, now: Stamp) -> Option<String> {
     match state.tenants.get(id) {
         Some(tenant) => why_closed(state, tenant, now),
@@ -170,7 +170,7 @@ pub(crate) fn part_at<'a>(
     let time = Stamp(micros.unsigned_abs() / 1_000);
     let mut parts = including_former(state, tenant, now);
     let holding = parts.iter().filter(|p| (p.range.from..=p.range.until).contains(&time));
-    // Of several, this is the last one.
+    // Prefer a confirmed part, and among equals the last.
     if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
         return Ok(*part);
     }
@@ -199,16 +199,16 @@ pub(crate) fn part_at<'a>(
 
 /// The last part of a tenant's window.
 pub(crate) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Result<Part<'a>, Refusal> {
-    // The archive of a group that it has left would pass for its latest data.
+    // Without this check, the archive of a former group would be mistaken for the tenant's latest data.
     check_archived(state, tenant)?;
     match including_former(state, tenant, now).pop() {
         Some(part) => Ok(part),
-        // Its refusal says why there is none.
+        // `part_at` builds the refusal that explains why the window is empty.
         None => part_at(state, tenant, now.0 as i64 * 1_000, now),
     }
 }
 
-/// Refuses a tenant whose present group can have no WAL archive.
+/// Refuses a tenant whose present group does not support WAL archiving.
 fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     state.tenants.get(tenant).map_or(Ok(()), |tenant| {
         features::require(state, &tenant.placement.group, Feature::PointInTimeRestore, "source.time")
@@ -222,7 +222,7 @@ pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Op
     let arrived = departures(state, &tenant.id).last().map_or(tenant.created, |left| left.at);
     let backed_up = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
     let needed = backed_up.map_or(arrived, |backup| backup.data_time.max(arrived));
-    // Growth is reported only now and then.
+    // A growing archive may extend past its last report by up to `REFRESH_MS`.
     let end = reported_end.plus_millis(if archive.was_growing() { REFRESH_MS } else { 0 });
     (end >= needed).then(|| archive.at.clone())
 }
@@ -237,7 +237,7 @@ pub(crate) fn has_left(state: &State, tenant: &TenantId, group: &Name) -> bool {
     departures(state, tenant).iter().any(|left| left.group == *group)
 }
 
-/// Records that a tenant's database is no longer that on this group.
+/// Records that a tenant has left this group.
 pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
     crate::backup::edit(state, tenant, |catalog| {
         let group = group.clone();

@@ -1,6 +1,6 @@
-//! The operation that deletes expired backups, or drops replaced databases whose time is over.
+//! The operation that deletes expired backups, or drops expired replaced databases.
 //!
-//! What it deletes is marked first, in the same change that starts it, so that no restore can choose it afterwards.
+//! The change that starts the operation also marks what it will delete, so that no later restore can choose that.
 
 use std::collections::BTreeSet;
 
@@ -15,26 +15,26 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// Backups that one operation deletes.
+/// The most backups that one operation deletes.
 const AT_ONCE_MAX: usize = 100;
 
-/// Starts deleting what has expired of a tenant.
+/// Starts deleting a tenant's expired backups or replaced databases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// Whose primary does it. If the tenant has replaced databases to drop there, this operation drops only those.
+    /// The group whose primary does the work. If it holds expired databases of the tenant, only those are dropped.
     pub group: Name,
 }
 
-/// Drops a tenant's replaced databases before their time.
+/// Drops a tenant's replaced databases before they expire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Discard {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn expired_backups<'a>(
     expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()
 }
 
-/// A tenant's replaced databases that may be dropped now. One of them may be what an open restore brings back.
+/// A tenant's replaced databases that may be dropped now. There are none during a restore, which may need one of them.
 pub(crate) fn expired_databases<'a>(
     state: &'a State,
     tenant: &TenantId,

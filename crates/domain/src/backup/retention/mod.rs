@@ -19,9 +19,9 @@ pub enum KeptAs {
     Daily,
     /// A move took it, and the tenant can still go back.
     Move,
-    /// The tenant's database is damaged, and so may its later backups be.
+    /// The tenant's database is damaged, so later backups may be damaged too.
     Damage,
-    /// It is the last verified one, or none is verified.
+    /// It is the last verified backup, or the tenant has no verified backup.
     Latest,
 }
 
@@ -74,7 +74,7 @@ fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a 
     let current = periods(now);
     let classes =
         [(KeptAs::Yearly, policy.yearly), (KeptAs::Monthly, policy.monthly), (KeptAs::Weekly, policy.weekly)];
-    // A damaged backup keeps its place, since a store can be repaired, and the next verified one stands in for it.
+    // A damaged backup is still kept for its period, since a store can be repaired. So is the next verified one.
     let (mut previous, mut previous_verified) = (None, None);
     let reason = |backup: &'a Backup| {
         if backup.status == Status::Expiring {
@@ -105,7 +105,7 @@ fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a 
     catalog.backups.iter().map(reason).collect()
 }
 
-/// The running numbers of the year, the month and the week (from Monday) that hold a moment, in UTC.
+/// The sequence numbers of the year, the month and the week (from Monday) that contain `at`, in UTC.
 fn periods(at: Stamp) -> [u64; 3] {
     let (year, month, _) = at.date();
     // 1 January 1970 was a Thursday.

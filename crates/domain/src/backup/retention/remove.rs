@@ -19,9 +19,9 @@ pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub backup: BackupId,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
-    /// Also if it is the tenant's only usable backup.
+    /// Delete it even if it is the tenant's only usable backup.
     pub force: bool,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     expire.start(state, at, actor, start, false)
 }
 
-/// One whose deletion has failed can be named again.
+/// Finds the backup and checks that it may be deleted. A deletion that failed may be retried.
 fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     let (slug, id) = (deleted::slug_of(state, &order.tenant)?, &order.backup);
     if order.confirm != slug.as_str() {

@@ -16,14 +16,15 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// From a tenant's creation to its first backup, so that the backup has the data that is loaded right after onboarding.
+/// The delay before a new tenant's first backup, so that the backup includes data loaded right after onboarding.
 const FIRST_BACKUP_MS: u64 = 2 * 60_000;
-/// A tenant stands for its schema version once it has been unchanged for this long. A version that is replaced at once
-/// is not drilled.
+/// How long a tenant must be unchanged before it is used to drill its schema version. This avoids drilling a version
+/// that is replaced at once.
 const SETTLED_MS: u64 = 5 * 60_000;
-/// First backups at once in one region.
+/// The most first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// Tenants that are older than their store may be large. They start only below this count, and leave the rest to new ones.
+/// The lower limit that applies to tenants that are older than their store. They may be large, and must leave capacity
+/// for new tenants.
 const OLDER_PER_REGION: usize = 4;
 
 /// A channel and one of its versions.
@@ -45,7 +46,7 @@ pub(crate) fn first_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     Some(since.plus_millis(FIRST_BACKUP_MS))
 }
 
-/// The newest tenant goes first, so that it does not wait behind a backlog.
+/// Starts the first backups that are due. The newest tenant goes first, so that it does not wait behind a backlog.
 fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     let region = |tenant: &Tenant| state.groups.get(&tenant.placement.group).map(|g| &g.region);
     let mut running: BTreeMap<Option<&Name>, usize> = BTreeMap::new();
@@ -78,7 +79,7 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let mut covered: BTreeSet<Version> = drilled.collect();
     let drilling = working(state, round, Kind::Drill).into_iter();
     covered.extend(drilling.map(version_of));
-    // A tenant's first backup is not started here, and does not hold up the others.
+    // First backups are started elsewhere, so they do not count as a running backup for their version.
     let backing_up = working(state, round, Kind::Backup).into_iter();
     let backing_up = backing_up.filter(|tenant| latest(state, &tenant.id).is_some());
     let backing_up: BTreeSet<Version> = backing_up.map(version_of).collect();
@@ -98,7 +99,7 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
             candidates.entry(version_of(tenant)).or_default().push(candidate);
         }
     }
-    // One that has a backup of the version, and of those the smallest: every tenant has the same definitions.
+    // Prefer a tenant that has a backup of the version, then the smallest. All have the same definitions.
     for (version, tenants) in candidates {
         let best = tenants.into_iter().min_by_key(|(needs_backup, bytes, _)| (*needs_backup, *bytes));
         let (kind, tenant) = match best {

@@ -1,4 +1,4 @@
-//! Plans scheduled backups, drills and expiry, and says which tenants' backups are overdue.
+//! Plans scheduled backups, drills and expiry, and finds the tenants whose backups are overdue.
 
 mod early;
 
@@ -20,9 +20,9 @@ use crate::values::Name;
 const RETRY_MS: u64 = 15 * 60_000;
 /// The pause after a failed expiry. A bucket with Object Lock may refuse for weeks.
 const EXPIRY_RETRY_MS: u64 = 6 * 3_600_000;
-/// Backups at once on one group. One drill or expiry may run besides.
+/// The most backups that run at once on one group. One drill or expiry may run in addition.
 const BACKUPS_PER_GROUP: usize = 2;
-/// Operations that one round starts.
+/// The most operations that one round starts.
 const ROUND_MAX: usize = 64;
 
 /// An operation that is due.
@@ -57,9 +57,9 @@ pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     Some(early::first_backup(state, tenant).map_or(regular, |first| first.min(regular)))
 }
 
-/// Each tenant has its own time within the interval, taken from its id. A time that comes within a 24th of the interval
-/// after its last backup, or after it was created, is skipped. After a restore one is due at once, because the last
-/// backup is then of the replaced database.
+/// Each tenant has a fixed slot within the interval, derived from its id. A slot is skipped if it comes less than 1/24
+/// of the interval after the tenant's last backup or creation. After a restore a backup is due at once, because the
+/// last one is of the replaced database.
 fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let (since, every_ms) = unprotected_since(state, tenant)?;
     if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
@@ -70,20 +70,21 @@ fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     Some(Stamp(earliest + (phase + every_ms - earliest % every_ms) % every_ms))
 }
 
-/// A tenant's own time within an interval.
+/// The offset of a tenant's slot within an interval.
 fn phase(tenant: &TenantId, interval_ms: u64) -> u64 {
     u64::from_str_radix(tenant.digits(), 16).unwrap_or_default() % interval_ms
 }
 
-/// Whether a tenant has gone without a verified backup for one and a half intervals, and ten minutes or another
-/// interval, whichever is shorter.
+/// Whether a tenant has had no verified backup for 1.5 intervals plus a grace period. The grace period is ten minutes
+/// or one interval, whichever is shorter.
 pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
     unprotected_since(state, tenant).is_some_and(|(since, every_ms)| {
         now.millis_since(since) > every_ms + every_ms / 2 + every_ms.min(600_000)
     })
 }
 
-/// The time of a tenant's last backup, or from which it could have had one, and its interval. `None` if it has no schedule.
+/// The time of a tenant's last backup, and its backup interval. Without a backup, the time is when one first became
+/// possible. `None` if the tenant has no schedule.
 pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
     let every_ms = policy::of(state, &tenant.id).every_ms;
     let has_schedule = every_ms > 0 && !crate::backup::mask::copy::expires(state, &tenant.id);
@@ -108,8 +109,8 @@ fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Sta
     })
 }
 
-/// What to start now, on groups whose primary answers and has capacity: the longest due first, and then early backups
-/// and drills.
+/// The operations to start now, on groups whose primary is reachable and has capacity. The longest overdue come first,
+/// then early backups and drills.
 pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     if state.backup_stores.is_empty() && state.backups.is_empty() {
         return Vec::new();
@@ -165,7 +166,7 @@ pub(super) struct Round<'a> {
     pub busy: BTreeSet<TenantId>,
     /// Tenants whose online move allows backups and expiry, but no drill.
     pub moving: BTreeSet<TenantId>,
-    /// By group, and by whether they are backups.
+    /// The number of running operations, by group and by whether they are backups.
     running: BTreeMap<(Name, bool), usize>,
     pub due: Vec<Due>,
 }
@@ -193,13 +194,13 @@ impl Round<'_> {
         self.usable.contains_key(group)
     }
 
-    /// The operations on a group that share a limit with this kind.
+    /// The number of operations on a group that share a limit with this kind.
     pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
         self.running.entry((group.clone(), kind == Kind::Backup)).or_default()
     }
 }
 
-/// Each with the time since which it is due.
+/// The backups and drills that are due, each with the time at which it became due.
 fn backups_and_drills(state: &State, now: Stamp) -> Vec<(Stamp, Due)> {
     let empty = Catalog::default();
     let mut due = Vec::new();
@@ -227,7 +228,7 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             return None;
         }
         let mut databases = expire::expired_databases(state, tenant, now);
-        // One of them may be the tenant's last healthy copy.
+        // A replaced database may be the tenant's last healthy copy.
         if crate::group::integrity::guard::is_damaged(state, tenant) {
             databases.clear();
         }
@@ -237,12 +238,12 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             let region = &state.backup_stores.get(&backups.first()?.store)?.region;
             let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
             let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
-            // Its own group has written to the store; another one in the store's region should reach it too.
+            // Prefer the tenant's own group, which has written to the store. Others in the store's region should reach it too.
             let own = own.and_then(|own| usable.get(own));
             own.or_else(|| usable.values().find(|g| g.region == *region)).map(|group| &group.name)
         })?;
         let due = Due { kind: Kind::Expire, tenant: tenant.clone(), group: group.clone() };
-        // It is quick and frees space, so it does not wait behind drills that are due.
+        // An expiry is quick and frees space, so it goes before drills that are due.
         Some((Stamp(0), due))
     };
     state.backups.iter().filter_map(expiry).collect()

@@ -1,7 +1,7 @@
-//! The test of a store's settings by each member of its region, before they are used.
+//! Has each member in a store's region test the store's settings before they are used.
 //!
-//! A check changes no store. Each member leaves a marker in the store and then lists the markers, so of two members
-//! that share a store, at least one sees the other.
+//! A check changes no store's settings. Each member writes a marker to the store and then lists the markers. So if two
+//! members really share the store, at least one sees the other's marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// What an agent lists among its steps if it can check and copy stores.
+/// The capability that an agent reports if it can check and copy stores.
 pub const CAPABILITY: &str = "sync_stores";
 /// How long members have to answer. An agent gives up on a store sooner, and reports that as a failure.
 pub const TIMEOUT_MS: u64 = 90_000;
-/// A new leader has received every running agent's heartbeat by then.
+/// Within this time a new leader receives a heartbeat from every running agent.
 const HEARTBEAT_GRACE_MS: u64 = 10_000;
 
 /// A check, running or ended.
@@ -27,7 +27,7 @@ const HEARTBEAT_GRACE_MS: u64 = 10_000;
 #[serde(deny_unknown_fields)]
 pub struct Check {
     pub id: String,
-    /// As it would be once added.
+    /// The store with the settings to test.
     pub store: Store,
     pub copy_of: Option<Name>,
     pub started: Stamp,
@@ -74,7 +74,7 @@ pub fn open_to<'a>(state: &'a State, agent: &'a Name, now: Stamp) -> impl Iterat
 }
 
 impl Check {
-    /// One for each member of the store's region.
+    /// The verdict for each member in the store's region.
     pub fn verdicts<'a>(
         &self,
         state: &'a State,
@@ -121,14 +121,14 @@ impl Check {
     }
 }
 
-/// Replaces an earlier check of the same store.
+/// Starts a check, replacing any earlier check of the same store.
 pub(crate) fn start(state: &mut State, at: Stamp, order: store::Add) -> Result<Change, Refusal> {
     let (store, copy_of) = store::validate(state, at, order)?;
     let checks = state.store_checks.clone().into_iter();
     state.store_checks = checks.filter(|(_, check)| !check.has_expired(at)).collect();
     let name = store.name.clone();
     let check = Check {
-        // The time tells apart two clusters that share a store.
+        // The timestamp distinguishes two clusters that share a store.
         id: format!("{}-{}", at.0, state.revision.next().0),
         store,
         copy_of,

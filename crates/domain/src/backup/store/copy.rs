@@ -1,6 +1,6 @@
-//! A second store that gets a copy of another: who copies what, how far behind it is, and how it takes over.
+//! Tracks a store that is a copy of another: which group copies what, how far the copy lags, and how it takes over.
 //!
-//! Primaries' agents copy by themselves, and report here. The catalog names the original store, except for a backup
+//! The primaries' agents do the copying and report here. The catalog names the original store, except for a backup
 //! that a restore wrote to the copy while the original was down.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +15,11 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// A copy that is further behind raises an alert.
+/// A copy that lags by more than this raises an alert.
 pub const LAG_MAX_MS: u64 = 30 * 60_000;
-/// Backups in one order, and so in one report.
+/// The most backups in one order, and so in one report.
 pub const BATCH_MAX: usize = 100;
-/// Copied backups that one order asks to look for.
+/// How many already copied backups one order asks the agent to spot-check.
 const SAMPLES: usize = 16;
 /// Progress of a WAL archive's copy is written to the log no more often than this.
 const REFRESH_MS: u64 = 4 * 60_000;
@@ -30,13 +30,13 @@ const REFRESH_MS: u64 = 4 * 60_000;
 pub struct StoreCopy {
     /// The original store.
     pub of: Name,
-    /// An agent has written to it. An empty folder is then one that is not mounted.
+    /// An agent has written to the store. From then on, an empty folder means that the store is not mounted.
     pub is_started: bool,
-    /// By an archive's folder: the copy has what the original had at this time.
+    /// For each archive's folder, the time up to which the copy matches the original.
     pub archives: BTreeMap<String, Stamp>,
     /// Why a group's primary cannot copy backups.
     pub backup_errors: BTreeMap<Name, String>,
-    /// Why it cannot copy WAL archives.
+    /// Why a group's primary cannot copy WAL archives.
     pub archive_errors: BTreeMap<Name, String>,
 }
 
@@ -57,7 +57,7 @@ pub struct Report {
 pub enum Round {
     Backups {
         copied: BTreeSet<BackupId>,
-        /// They were copied earlier, and are not there.
+        /// Backups that were copied earlier, but are missing from the copy.
         lost: BTreeSet<BackupId>,
     },
     Archives {
@@ -75,7 +75,7 @@ pub struct Order<'a> {
     pub is_started: bool,
     /// Newest first.
     pub backups: Vec<&'a Backup>,
-    /// Some that should be in the copy already.
+    /// Backups that should be in the copy already, for a spot check.
     pub samples: Vec<&'a Backup>,
     pub archives: Vec<&'a Archive>,
 }
@@ -84,9 +84,9 @@ pub struct Order<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lag {
     pub pending_backups: u64,
-    /// WAL archives that have not been copied once.
+    /// The number of WAL archives that have never been copied.
     pub pending_archives: u64,
-    /// For how long the oldest thing that it may lack has waited.
+    /// The age of the oldest data that the copy may lack.
     pub behind_ms: u64,
     pub error: Option<String>,
 }
@@ -123,12 +123,12 @@ pub fn orders<'a>(state: &'a State, agent: &Name, now: Stamp) -> Vec<Order<'a>> 
     shares(state, agent).map(order).collect()
 }
 
-/// Whether an agent has a backup to copy that this tenant's key encrypts.
+/// Whether an agent must copy a backup that is encrypted with this tenant's key.
 pub fn needs_key(state: &State, agent: &Name, owner: &TenantId) -> bool {
     shares(state, agent).any(|share| share.backups().any(|(_, b)| !b.copied && b.at.owner == *owner))
 }
 
-/// `None` for a store that is not a copy.
+/// How far a copy lags. `None` for a store that is not a copy.
 pub fn lag(state: &State, copy: &Store, now: Stamp) -> Option<Lag> {
     let progress = state.store_copies.get(&copy.name)?;
     let backups = state.backups.values().flat_map(|catalog| &catalog.backups);
@@ -151,7 +151,7 @@ pub fn lag(state: &State, copy: &Store, now: Stamp) -> Option<Lag> {
     })
 }
 
-/// The expired backup that must stay, because none of those that are kept has reached the copy.
+/// The newest backup in the copy, if it must be kept past its expiry because no unexpired backup has been copied yet.
 pub(crate) fn last_in_copy<'a, R>(reviewed: &[(&'a Backup, Option<R>)]) -> Option<&'a Backup> {
     let usable = || reviewed.iter().filter(|(backup, _)| backup.protects());
     let mut kept = usable().filter(|(_, reason)| reason.is_some()).peekable();
@@ -193,7 +193,7 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
             let has_lost = share.backups().any(|(_, b)| b.copied && lost.contains(&b.at.id));
             let done = share.backups().filter(|(_, b)| copied.contains(&b.at.id));
             let done: Vec<_> = done.map(|(tenant, b)| (tenant.clone(), b.at.clone())).collect();
-            // One lost backup casts doubt on all. Those that are still there are not sent again.
+            // If one backup is lost, others may be too, so all are marked as not copied. Agents skip those that they find.
             if has_lost {
                 forget_copied(state, &progress.of);
                 progress.archives.clear();
@@ -224,7 +224,7 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     Ok(Change::of(format!("{RESOURCE_PREFIX}store/{}/copy", report.store)))
 }
 
-/// The original that a store has once it is added. One that exists keeps its role.
+/// Validates `copy_of`, and returns the store that the added one will be a copy of. An existing store keeps its role.
 pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Option<&'a Store>, Refusal> {
     let refuse = |why: String| Err(Refusal::field("copy_of", why));
     let original = match (state.backup_stores.contains_key(&order.name), &order.copy_of) {
@@ -270,7 +270,7 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
     Ok(original)
 }
 
-/// Records that a store was added or changed, and keeps a copy's window that of its original.
+/// Records that a store was added or changed, and keeps a copy's point-in-time window equal to its original's.
 pub(crate) fn added(state: &mut State, store: &Store, original: Option<Name>) {
     if let Some(of) = original {
         state.store_copies.entry(store.name.clone()).or_insert(StoreCopy {
@@ -287,7 +287,7 @@ pub(crate) fn added(state: &mut State, store: &Store, original: Option<Name>) {
     }
 }
 
-/// For a store that is being removed. If it has a copy, that takes its place, with what has reached it.
+/// Handles the removal of a store. If it has a copy, the copy replaces it, with whatever has been copied so far.
 pub(crate) fn removed(state: &mut State, store: &Store) {
     if let Some(progress) = state.store_copies.remove(&store.name) {
         forget_copied(state, &progress.of);
@@ -342,7 +342,7 @@ fn share_of<'a>(state: &'a State, report: &Report) -> Option<Share<'a>> {
 }
 
 impl<'a> Share<'a> {
-    /// With the tenant under which each is listed.
+    /// The backups in this share, each with the tenant whose catalog lists it.
     fn backups(&self) -> impl Iterator<Item = (&'a TenantId, &'a Backup)> + use<'a> {
         let (state, original) = (self.state, &self.original.name);
         let tenants: Vec<&TenantId> = match self.is_first() {

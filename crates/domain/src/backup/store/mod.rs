@@ -15,7 +15,7 @@ use crate::secret::Sealed;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Stores in one cluster.
+/// The most stores in one cluster.
 pub const STORES_MAX: usize = 256;
 /// The longest window for point-in-time recovery.
 pub const PITR_DAYS_MAX: u32 = 366;
@@ -33,9 +33,10 @@ pub struct Store {
     /// 0: WAL is not archived here.
     pub pitr_days: u32,
     pub added: Stamp,
-    /// Of the command that first added it; the highest in a region receives its new backups.
+    /// The revision at which it was first added. A region's new backups go to its store with the highest one.
     pub revision: Revision,
-    /// Tenants' keys stay in it after their backups. Adding it again resets this, for a folder that was emptied.
+    /// The store has held backups, so it should still hold tenants' keys. Adding the store again resets this, for the case
+    /// that its folder was emptied.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_held_backups: bool,
 }
@@ -64,7 +65,7 @@ pub struct Add {
     pub s3: Option<S3>,
     /// `None`: 7 for a new store, and unchanged for an existing one.
     pub pitr_days: Option<u32>,
-    /// It gets a copy of this store, and no new backups. `None` leaves an existing store's role as it is.
+    /// Makes the store a copy of the named one, so that it gets no new backups itself. `None` keeps an existing store's role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Name>,
 }
@@ -74,7 +75,7 @@ pub struct Add {
 #[serde(deny_unknown_fields)]
 pub struct Remove {
     pub name: Name,
-    /// Also if it holds backups, which leave the catalog unless its copy has them.
+    /// Remove it even if it holds backups. They leave the catalog unless the store's copy has them.
     pub force: bool,
 }
 
@@ -84,7 +85,7 @@ pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
     here.filter(|store| !state.store_copies.contains_key(&store.name)).max_by_key(|store| store.revision)
 }
 
-/// The store whose point-in-time window an order shortens, by changing that store or by taking its place.
+/// The store whose point-in-time window this command would shorten, by changing or by superseding that store.
 pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
     let (store, days) = match state.backup_stores.get(&order.name) {
         Some(known) => (known, order.pitr_days?),
@@ -101,7 +102,7 @@ pub fn for_tenant<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Store> {
     own.into_iter().chain(&tenant.regions).find_map(|region| current(state, region))
 }
 
-/// The same, or a refusal that says how to add one.
+/// Like [`for_tenant`], but returns a refusal that explains how to add a store.
 pub(crate) fn require<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a Store, Refusal> {
     for_tenant(state, tenant).ok_or_else(|| {
         let home = tenant.regions.first().map_or("REGION", Name::as_str);

@@ -13,7 +13,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 
-/// Stays that are remembered of one tenant, however often it was moved, deleted and undeleted.
+/// The most stays that are recorded for one tenant, however often it was moved, deleted and undeleted.
 const STAYS_MAX: usize = 16;
 
 pub(crate) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
@@ -32,8 +32,8 @@ pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
 
 /// Adds the stays of a tenant that is about to be removed to its catalog.
 pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
-    // Replay stops only at a commit, and DROP DATABASE removes the files before its own. So the last time to restore
-    // must be before an earlier commit: the one that disables the tenant's logins.
+    // Replay can stop only at a commit, and DROP DATABASE removes the files before it commits. So the window must end
+    // before an earlier commit: the one that disables the tenant's logins.
     let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
     let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
     // A tenant that is given up with its lost group is not dropped, and is in the archive up to its end.
@@ -53,7 +53,7 @@ pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
     stays.drain(..stays.len().saturating_sub(STAYS_MAX));
 }
 
-/// Whether a WAL archive still holds some of it, or will once the WAL that is waiting has arrived.
+/// Whether a WAL archive still covers part of the stay, or will once the pending WAL has arrived.
 pub(crate) fn is_archived(state: &State, stay: &Stay) -> bool {
     let newest = wal_archive::of(state, &stay.group).last();
     let is_awaited = state.cluster.version >= version::RELEASE_0_3

@@ -17,13 +17,13 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// An archive that only grows is written to the log this often.
+/// While an archive only grows, its status is written to the Raft log this often.
 pub const REFRESH_MS: u64 = 10 * 60_000;
-/// While an archive has an error, a new text or a new end is written no more often than this.
+/// While an archive has an error, a changed message or end time is written to the log at most this often.
 const REWORD_MS: u64 = 30_000;
-/// An archive is not taken to be up to date once its last report is this old.
+/// An archive no longer counts as up to date once its last report is this old.
 pub(crate) const STALE_MS: u64 = 25 * 60_000;
-/// Ranges of one archive. Each missing segment ends one.
+/// The most ranges in one archive. Each missing segment ends a range.
 pub const RANGES_MAX: usize = 32;
 
 /// Names one pgBackRest repository.
@@ -32,9 +32,9 @@ pub const RANGES_MAX: usize = 32;
 pub struct ArchiveRef {
     pub store: Name,
     pub group: Name,
-    /// PostgreSQL's.
+    /// PostgreSQL's system identifier.
     pub system_identifier: u64,
-    /// Of the last forced failover before it began; 0 if there was none.
+    /// The epoch of the last forced failover before the archive began; 0 if there was none.
     pub epoch: Epoch,
     /// The number of the key that its passphrase is derived from; 0 for the cluster's first key.
     #[serde(default, skip_serializing_if = "is_first_key")]
@@ -71,7 +71,7 @@ pub struct Contents {
     pub missing: Option<String>,
 }
 
-/// Times to which a database can be restored, both included.
+/// An inclusive range of times to which a database can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Range {
@@ -88,7 +88,7 @@ pub struct Report {
     pub news: News,
 }
 
-/// What became of an archive.
+/// What a report says about an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum News {
@@ -117,7 +117,7 @@ pub fn wal_key_of(folder: &str) -> u64 {
     last.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
 }
 
-/// The purpose for which its WAL key derives the passphrase of the archive in this folder.
+/// The purpose string for deriving the passphrase of the archive in this folder from its WAL key.
 pub fn passphrase_purpose(folder: &str) -> String {
     format!("wal_archive/{folder}")
 }
@@ -138,8 +138,8 @@ impl Archive {
         self.contents.as_ref().is_some_and(|contents| contents.is_growing)
     }
 
-    /// The latest time that it may hold, if it may have grown since its last report and no further report will come.
-    /// Only a restore, which reads the archive, finds out.
+    /// The latest time that the archive might cover, if it may have grown since its last report and no further report will
+    /// come. Only a restore, which reads the archive, finds the real end.
     pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
         if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {
@@ -153,7 +153,7 @@ impl Archive {
         succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
     }
 
-    /// Whether its primary is still to extend it to this time.
+    /// Whether the archive ends before this time, and its primary is still extending it.
     pub(super) fn awaits(&self, state: &State, time: Stamp) -> bool {
         let is_later = self.ranges().last().is_some_and(|last| last.until < time);
         is_later && self.has_open_end() && self.is_reported_on(state)
@@ -187,7 +187,7 @@ pub fn find<'a>(state: &'a State, at: &ArchiveRef) -> Option<&'a Archive> {
 pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<ArchiveRef> {
     let history = state.replication.get(&group.name).into_iter().flat_map(|r| &r.history);
     let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
-    // The history forgets old promotions.
+    // Old promotions drop out of the history, so also use the epochs of the known archives.
     let known = of(state, &group.name).iter().map(|archive| archive.at.epoch);
     let store = archiving_store(state, group)?;
     Some(ArchiveRef {
@@ -209,7 +209,7 @@ pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool 
     is_newest && wanted(state, group, at.system_identifier).as_ref() == Some(at)
 }
 
-/// An archive of a group that is no longer written, and whose time is over.
+/// One of a group's archives that is no longer written and has expired.
 pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Archive> {
     let mut former = of(state, &group.name)
         .iter()
@@ -218,7 +218,7 @@ pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Ar
     former.find(|archive| now.millis_since(archive.reported) > u64::from(archive.keep_days) * DAY_MS)
 }
 
-/// Whether a report is worth a log entry: it says more than that the archive has grown a little.
+/// Whether a report is worth a log entry, which it is not if the archive has only grown a little.
 pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
     let newest = of(state, &report.archive.group).last();
     let News::Status { contents, error } = &report.news else {
@@ -235,7 +235,7 @@ pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
         contents
     };
     let age = now.millis_since(known.reported);
-    // With an error, the window ends where the archive was last reported to.
+    // During an error the restore window ends at the last reported time, so growth matters.
     let has_grown = error.is_some() && contents.is_some() && *contents != known.contents;
     error.is_some() != known.error.is_some()
         || ((*error != known.error || has_grown) && age >= REWORD_MS)
@@ -256,7 +256,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
         News::Status { contents, .. }
             if wanted(state, group, report.archive.system_identifier).as_ref() != Some(&report.archive) =>
         {
-            // Of a former archive, only its primary's last report counts, which says where it ends.
+            // For an archive that is no longer written, accept only the final report, which gives its end.
             let is_last = state.cluster.version >= version::RELEASE_0_3
                 && contents.as_ref().is_some_and(|contents| !contents.is_growing);
             match position.zip(known).filter(|(_, known)| is_last && known.has_open_end()) {
@@ -277,7 +277,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     Ok(Change::of(format!("{RESOURCE_PREFIX}wal/{name}")).with_group(&name))
 }
 
-/// Whether a store is known to hold an archive, so that an empty folder in its place is one that is not mounted.
+/// Whether a store is known to hold an archive. If so, an empty folder means that the store is not mounted.
 pub fn has_archives(state: &State, store: &Name) -> bool {
     let mut all = state.wal_archives.values().flatten();
     all.any(|archive| archive.at.store == *store && archive.contents.is_some())

@@ -8,7 +8,7 @@ use serde::ser::{self, Serialize};
 /// How many envelopes in `value` each key encrypts, by key id.
 pub fn count(value: &impl Serialize) -> BTreeMap<String, u64> {
     let mut counter = Counter::default();
-    // No `Serialize` of ours fails.
+    // None of this crate's `Serialize` implementations can fail.
     let _ = value.serialize(&mut counter);
     counter.found
 }

@@ -30,7 +30,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// What an agent lists with its steps if it can work with a key ring.
+/// The capability that an agent reports if it can work with a key ring.
 pub const CAPABILITY: &str = "keys";
 /// The resource of every change of keys in the audit log.
 pub const RESOURCE: &str = "keys";
@@ -43,7 +43,7 @@ pub const EVERY_MS_MIN: u64 = 60_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Keys {
-    /// Of the last ring that was staged, also if it was cancelled.
+    /// The generation of the last ring that was staged, even if it was cancelled.
     pub generation: u64,
     pub ring: Option<Arc<Ring>>,
     /// Takes effect when every node has opened it.
@@ -63,9 +63,9 @@ pub struct NodeReport {
     pub staged: u64,
     /// The generation that it encrypts with, and that protects its data key.
     pub active: u64,
-    /// Why it cannot go on. Empty: it can.
+    /// Why the node cannot proceed. Empty if there is no error.
     pub error: String,
-    /// A file with keys in plain text that it should not have and did not remove. Empty: none.
+    /// A leftover file with keys in plain text that the node did not remove. Empty if there is none.
     pub key_file: String,
 }
 
@@ -73,15 +73,15 @@ pub struct NodeReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoreReport {
-    /// Tells the store from a later one of the same name.
+    /// Distinguishes the store from a later one of the same name.
     pub store_revision: Revision,
     /// All of its key objects were encrypted with this generation.
     pub generation: u64,
-    /// The newest WAL key that it holds. Its archives begin with no newer one.
+    /// The newest WAL key that the store holds. New archives in the store never use a newer one.
     pub wal_key: u64,
     /// Key objects that are damaged or another cluster's.
     pub unreadable: u32,
-    /// Why the last attempt failed. Empty: it did not.
+    /// Why the last attempt failed. Empty if it succeeded.
     pub error: String,
 }
 
@@ -131,7 +131,7 @@ pub enum Order {
     SetSchedule {
         every_ms: u64,
     },
-    /// Why the provider does not open the ring for a node. Empty: it does again.
+    /// Reports that a node's provider fails to open the ring. An empty error means that it works again.
     ReportProvider {
         node: NodeId,
         error: String,
@@ -281,7 +281,7 @@ pub fn is_capable(member: &Member) -> bool {
     member.facts.steps.contains(CAPABILITY)
 }
 
-/// Why no new ring can be staged now, whatever it holds.
+/// Refuses if no new ring can be staged now, regardless of its content.
 pub fn check_idle(state: &State) -> Result<(), Refusal> {
     if state.keys.pending.is_some() {
         let why =
@@ -376,7 +376,7 @@ fn activate(state: &mut State, at: Stamp, generation: u64) {
     }
 }
 
-/// The groups whose primary may encrypt a store's key objects again. Empty if the store is up to date.
+/// The groups whose primary may re-encrypt a store's key objects. Empty if the store is up to date.
 pub fn store_workers<'a>(state: &'a State, store: &'a Store) -> impl Iterator<Item = &'a Group> {
     let ring = state.keys.ring.as_ref();
     let is_due = ring.is_some_and(|ring| state.keys.generation_of(store) != ring.generation);
@@ -423,7 +423,7 @@ fn set_schedule(state: &mut State, at: Stamp, every_ms: u64) -> Result<(), Refus
     Ok(())
 }
 
-/// When the schedule replaces the root key next. The first key's age is not known, and counts from the schedule's start.
+/// When the root key is next rotated. The first key has no creation time, so its age counts from the schedule's start.
 pub fn next_rotation(state: &State) -> Option<Stamp> {
     let schedule = state.keys.schedule?;
     let current = state.keys.ring.as_ref().and_then(|ring| ring.current(Kind::Root));

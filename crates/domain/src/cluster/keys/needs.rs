@@ -6,7 +6,7 @@ use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, next_rotation, nod
 use crate::ids::{NodeId, Stamp};
 use crate::machine::state::State;
 
-/// Ends a node's report of a key file that must not be removed yet.
+/// The suffix of a node's report about a key file that must not be removed yet.
 pub const STILL_NEEDED: &str =
     "the node cannot start without it, so keep it until you have changed the provider";
 
@@ -155,7 +155,7 @@ fn reported_files(state: &State) -> impl Iterator<Item = String> + '_ {
     left.map(|(id, report)| format!("node {id}: {}", report.key_file))
 }
 
-/// What is cause for an alert if it lasts. It leaves out the secrets, which take long to count.
+/// The pending work that raises an alert if it persists. Secrets are left out, because counting them is slow.
 pub fn overdue(state: &State, now: Stamp) -> Vec<String> {
     let waits = waiting_for(state, &BTreeMap::new()).into_iter();
     let due = next_rotation(state).filter(|due| *due <= now);

@@ -1,4 +1,4 @@
-//! Replaces the secrets in State with the same ones under the current root key, a batch at a time.
+//! Re-encrypts the secrets in State with the current root key, a batch at a time.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,12 +13,12 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::tenant::Tenant;
 
-/// Tenants in one command.
+/// The most tenants in one command.
 pub const TENANTS_MAX: usize = 64;
-/// A command takes no further secrets from outside of tenants' rows once it has so many bytes of them.
+/// The size at which a command stops taking more of the secrets that are outside of tenants' rows.
 const OTHERS_BYTES_MAX: usize = 256 << 10;
 
-/// Secrets under the current key, for some tenants' rows and for everything outside of those rows.
+/// One batch of re-encrypted secrets, either from some tenants' rows or from the rest of State.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rewrap {
@@ -93,7 +93,7 @@ pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
     [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
 }
 
-/// The next batch for the key `current`: of the tenants after `after`, or, if none is left, of other secrets.
+/// The next batch to re-encrypt with the key `current`: the tenants after `after`, or else the other secrets.
 ///
 /// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
 pub fn plan(
@@ -155,7 +155,7 @@ pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
         let credential = &mut tenant.credential;
         let replaced = [&mut credential.a, &mut credential.b, &mut tenant.audit_key].map(replace);
         if replaced.contains(&true) {
-            // Its agent's signed record holds the passwords, and is sent again.
+            // The agent's signed record holds the passwords, so it must be sent again.
             tenant.modified = revision;
             state.tenants.insert(id.clone(), Arc::new(tenant));
             happened = true;

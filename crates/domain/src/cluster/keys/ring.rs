@@ -8,15 +8,15 @@ use crate::ids::Stamp;
 
 const WAL_PREFIX: &str = "wal/";
 
-/// An encrypted key ring. It holds no secret, and a copy goes with everything that its keys encrypt.
+/// An encrypted key ring. It reveals no secret, so a copy is stored with everything that its keys encrypt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ring {
-    /// The id of the cluster's first key, also after it was retired. It tells one cluster's rings from another's.
+    /// The id of the cluster's first key, even after that is retired. It identifies the cluster that owns the ring.
     pub first: String,
     pub generation: u64,
     pub provider: Provider,
-    /// Key files that were the provider. A node removes them.
+    /// Key files that used to protect the ring. Nodes remove them.
     pub former_files: Vec<FormerFile>,
     /// Oldest first.
     pub keys: Vec<KeyInfo>,
@@ -33,7 +33,7 @@ pub struct Ring {
 pub struct KeyInfo {
     pub id: String,
     pub kind: Kind,
-    /// Of the ring that it came with; 0 for the cluster's first key.
+    /// The generation of the ring that introduced it; 0 for the cluster's first key.
     pub generation: u64,
     pub created: Stamp,
 }
@@ -46,7 +46,7 @@ pub enum Kind {
     Root,
     /// The passphrases of WAL archives are derived from it.
     Wal,
-    /// Each tenant's next backup key is derived from it and the tenant's first one.
+    /// Each tenant's later backup keys are derived from this key and the tenant's first backup key.
     Backup,
 }
 
@@ -67,7 +67,7 @@ pub struct FormerFile {
     pub path: String,
 }
 
-/// What protects a ring. It names the files that hold credentials, and holds none.
+/// The provider that protects a ring. It holds the paths of credential files, never the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Provider {
@@ -78,15 +78,15 @@ pub struct Provider {
     /// The key file, Vault's token, secret id or JWT, or AWS's secret access key. An empty key file is `keys.path`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub secret_file: String,
-    /// Of Vault, or of KMS if it is not Amazon's.
+    /// The address of Vault, or of a KMS other than Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// PEM text, or the absolute path of a file with it. One field holds both, because older agents reject a new one.
+    /// PEM text, or the absolute path of a PEM file. They share one field because older agents reject unknown fields.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    /// Of the transit engine.
+    /// The mount path of Vault's transit engine.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mount: String,
     pub auth: Auth,
@@ -123,7 +123,7 @@ pub enum Auth {
     InstanceRole,
 }
 
-/// The id of the WAL key with this number, which is when it was created, in seconds. Number 0 is the first root key.
+/// The id of the WAL key with this number. The number is the key's creation time in seconds, or 0 for the first root key.
 pub fn wal_key_id(first: &str, number: u64) -> String {
     match number {
         0 => first.to_owned(),
@@ -145,7 +145,7 @@ impl KeyInfo {
         KeyInfo { id: id.to_owned(), kind: Kind::Root, generation: 0, created: Stamp(0) }
     }
 
-    /// Its number, if passphrases are derived from it.
+    /// The key's number, if it is used as a WAL key.
     pub fn wal_number(&self) -> Option<u64> {
         match self.generation {
             0 => Some(0),

@@ -9,7 +9,7 @@ use crate::values::Name;
 /// Statements by their subject, the newest first.
 pub(super) struct RecordsBySubject<'a> {
     by_subject: BTreeMap<Subject, Vec<&'a Statement>>,
-    /// Said twice at one revision, and not alike.
+    /// Subjects that have two different records at the same revision.
     forked: BTreeSet<Subject>,
     newest: BTreeMap<Name, Revision>,
 }
@@ -43,7 +43,7 @@ impl<'a> RecordsBySubject<'a> {
         RecordsBySubject { by_subject, forked, newest }
     }
 
-    /// The newest of each agent, the newest of all first.
+    /// Each agent's newest record about a subject, newest first.
     pub(super) fn on(&self, subject: &Subject) -> &[&'a Statement] {
         self.by_subject.get(subject).map_or(&[], Vec::as_slice)
     }
@@ -52,7 +52,7 @@ impl<'a> RecordsBySubject<'a> {
         self.forked.contains(subject)
     }
 
-    /// How far an agent had heard.
+    /// The highest revision among an agent's records.
     pub(super) fn reach_of(&self, agent: &Name) -> Option<Revision> {
         self.newest.get(agent).copied()
     }

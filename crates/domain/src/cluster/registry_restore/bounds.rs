@@ -6,13 +6,13 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// No number is larger after a leap: it can leap a few hundred times more, as far as any record says.
+/// The limit on any number after the bump. It allows a few hundred bumps of the largest size that a record can cause.
 const NUMBER_MAX: u64 = 1 << 60;
 
-/// One revision for each millisecond since the copy and some more: also a copy that is restored twice leaps over all
-/// that the first restored cluster did. What agents have seen counts from there on.
+/// The size of the bump: a fixed minimum, plus the agents' lead over the snapshot, plus one revision per millisecond
+/// since the snapshot. The last term makes a second restore of the same snapshot skip the first one's revisions.
 ///
-/// Refused when a record says what cannot be, or when a number would come too far.
+/// Refuses if a record has an impossible number, or if the bump would take a number past `NUMBER_MAX`.
 pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {
     statements.iter().try_for_each(believable)?;
     let seen = statements.iter().map(|statements| statements.revision).max().unwrap_or_default();
@@ -20,7 +20,7 @@ pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) 
     let revision_bump = sum("clock", REVISION_BUMP_MIN, at.millis_since(state.clock))?;
     let revision_bump = sum("revision", revision_bump, ahead)?;
 
-    // Each verdict has a revision of its own: at most one for what the copy has, and one for what was heard.
+    // Each decision takes one revision. There is at most one for each tenant, group and record.
     let verdicts = (state.tenants.len() + state.groups.len() + statements.len()) as u64;
     sum("revision", sum("revision", state.revision.0, revision_bump)?, verdicts)?;
     sum("node id", state.next_node.0, revision_bump / REVISIONS_PER_NODE)?;

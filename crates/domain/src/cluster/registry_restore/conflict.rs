@@ -8,23 +8,23 @@ use crate::ids::{PlacementNumber, Revision, Stamp, TenantId};
 use crate::tenant::Status;
 use crate::values::{Claim, Name};
 
-/// Keeps a tenant fenced until a person has decided: resuming it takes its claims back, deleting it gives them up.
+/// Keeps a tenant fenced until an operator decides. Resuming the tenant takes its claims back; deleting it releases them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreConflict {
     pub clashes: Vec<ConflictCause>,
-    /// Claims that others hold now.
+    /// Its claims that other tenants hold now.
     pub claims: Vec<Claim>,
 }
 
-/// One thing that does not fit.
+/// One inconsistency that the restore found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConflictCause {
-    /// The snapshot has it, its host heard later that it is gone.
+    /// The snapshot has the tenant, but its agent has a later record of its deletion.
     Gone { agent: Name, revision: Revision },
-    /// The snapshot has it, and its host, which heard later things, does not know it.
+    /// The snapshot has the tenant, but its agent has no record of it, despite having later records.
     Unheard { agent: Name, revision: Revision },
-    /// Two groups were told that they host it.
+    /// Records place the tenant on two groups.
     TwoHosts {
         group: Name,
         number: PlacementNumber,
@@ -33,21 +33,21 @@ pub enum ConflictCause {
         other_number: PlacementNumber,
         other_revision: Revision,
     },
-    /// A later record says older things.
+    /// A later record has an older placement number or credential version.
     Backwards { agent: Name, revision: Revision },
     /// Two records of one revision differ.
     Forked { agent: Name, revision: Revision },
     /// More than one tenant has the claim.
     Claim { claim: Claim, other: TenantId },
-    /// It was being made or removed, and nobody goes on with that.
+    /// The tenant was being created or deleted, and no operation exists to finish that.
     Unfinished { status: Status, agent: Name, revision: Revision },
-    /// It was deleted before the snapshot, and its host heard of it later.
+    /// The tenant was deleted before the snapshot, but its agent has a later record of hosting it.
     Deleted { at: Stamp, agent: Name, revision: Revision },
-    /// Nobody has told what its group is.
+    /// Neither the snapshot nor any record describes the tenant's group.
     NoGroup { group: Name },
-    /// A group's primary is another one than the snapshot says.
+    /// A record names a different primary for the group than the snapshot does.
     Primary { agent: Name, revision: Revision, known: Name },
-    /// The group's agent has lost its rights.
+    /// The group's agent has been revoked.
     Revoked { agent: Name },
 }
 

@@ -19,13 +19,13 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::tenant::{Placement, Status, Tenant, resolve};
 
-/// What is drawn before: keys for the audit records of tenants that come back, and salts.
+/// Random values generated in advance: audit keys for the tenants that come back, and the seed for salts.
 pub(super) struct RandomInputs<'a> {
     pub keys: &'a BTreeMap<TenantId, Sealed>,
     pub seed: [u8; 16],
 }
 
-/// Writes all of it. Numbers of the snapshot have leapt already, those of the records leap here.
+/// Applies all decisions. The snapshot's numbers are already bumped; those from the records are bumped here.
 pub(super) fn write(
     state: &mut State,
     at: Stamp,
@@ -33,9 +33,9 @@ pub(super) fn write(
     drafts: Vec<PlannedMerge>,
     drawn: &RandomInputs,
 ) -> Vec<(RestoreDecision, Applied)> {
-    // Who was given a password behind the snapshot was written down where nobody can read it.
+    // The list of who received a password after the snapshot is lost.
     state.cluster.holders_since = Some(at);
-    // Whoever takes newer claims gives the old ones up first: another may have got them.
+    // Release all old claims first, because one may have passed to another tenant.
     for draft in &drafts {
         if let NewerData::Tenant(hosted) = &draft.take {
             release(state, &hosted.id);
@@ -53,7 +53,7 @@ fn one(
     drawn: &RandomInputs,
 ) -> (RestoreDecision, Applied) {
     let before = object(state, &draft.verdict.subject);
-    // Everything below is of the revision after this one.
+    // The changes below belong to the next revision.
     let verdict = draft.verdict;
     match (&verdict.subject, draft.take) {
         (_, NewerData::Group(hosting)) => write_group(state, at, revision_bump, *hosting, verdict.fate),
@@ -96,7 +96,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         }
         group.epoch = epoch;
         for removed in known.members.iter().filter(|m| !group.has_member(&m.name)) {
-            // An agent that is no principal has nothing to lose.
+            // An agent without a principal needs no revoking.
             let _ = principal::revoke(state, &agent_principal(state, &removed.name));
         }
     }
@@ -141,7 +141,7 @@ fn release(state: &mut State, id: &TenantId) {
     }
 }
 
-/// What the record says, but for what only the registry knows. Claims that are taken wait in a dispute.
+/// Rebuilds a tenant from its record, keeping fields that records omit. Claims that another tenant holds become a conflict.
 fn take_over(
     state: &mut State,
     at: Stamp,
@@ -165,7 +165,7 @@ fn take_over(
     let goes_on = known.as_ref().filter(|known| known.operation.is_some() && !ends);
     let status = goes_on.map_or(hosted.status, |known| known.status);
     let audit_key = known.as_ref().map(|known| &known.audit_key).or(keys.get(&id));
-    // `restore` has looked: a key was drawn for each tenant that was told of.
+    // `restore` has checked that every tenant in the records has a key.
     let Some(audit_key) = audit_key.cloned() else {
         return;
     };
@@ -232,9 +232,9 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
     state.free_tenant(id, at);
 }
 
-/// Nobody is sent to it until a person has decided.
+/// Fences a tenant, so that it does not resolve until an operator decides.
 fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &RestoreDecision) {
-    // A tenant that is not there has nothing to fence.
+    // A missing tenant needs no fence.
     let _ = state.edit_tenant(id, at, |tenant| {
         let claims = tenant.dispute.take().map(|dispute| dispute.claims).unwrap_or_default();
         tenant.dispute = Some(Box::new(RestoreConflict { clashes: verdict.clashes.clone(), claims }));

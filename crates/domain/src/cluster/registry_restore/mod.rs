@@ -36,7 +36,7 @@ use crate::machine::state::{Node, State};
 use crate::secret::Sealed;
 use crate::tenant::Tenant;
 
-/// Revisions that were never given: a restore leapt over them. Both ends are among them.
+/// The inclusive range of revisions that a restore skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RevisionBump {
@@ -44,46 +44,46 @@ pub struct RevisionBump {
     pub to: Revision,
 }
 
-/// The least that numbers leap.
+/// The smallest bump.
 pub const REVISION_BUMP_MIN: u64 = 1_000_000;
-/// Node ids leap a thousandth of what revisions do: ids stay readable, and nodes do not join by the second.
+/// Node ids are bumped by a thousandth of the revision bump. That keeps ids short, and nodes join rarely.
 const REVISIONS_PER_NODE: u64 = 1_000;
 
-/// An order to begin anew. Ids and chance were chosen before.
+/// The inputs of a restore. The caller generates all ids and random values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// Of the new cluster; its name, and so every identity in it, stays.
+    /// The new cluster's id. Its name stays the same, and so do all identities in it.
     pub cluster_id: String,
     pub api_address: String,
     pub peer_address: String,
-    /// Who is admin afterwards, whatever it was before.
+    /// The principal that is made an admin, whatever its role was before.
     pub admin: String,
     pub salt: [u8; 16],
     /// Where the State came from, for the audit record.
     pub reason: String,
-    /// What agents were told, as they kept it; each was verified before.
+    /// The agents' records. The caller has verified their signatures.
     pub heard: Vec<Statement>,
-    /// For the audit records of tenants that come back, one for each that was told of.
+    /// An audit key for each tenant in the records, used if the snapshot does not have that tenant.
     pub audit_keys: BTreeMap<TenantId, Sealed>,
-    /// Salts of their records are drawn from it.
+    /// The seed for the salts of the audit records.
     pub seed: [u8; 16],
 }
 
-/// What came of it.
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredState {
-    /// The one node on the roll; its id was never used before.
+    /// The new cluster's only node. Its id was never used before.
     pub node: NodeId,
     /// The restore's own revision and record.
     pub applied: Applied,
     /// What agents' records changed, each at a revision of its own.
     pub verdicts: Vec<(RestoreDecision, Applied)>,
-    /// Tenants of the snapshot that no record speaks of, and no agent that should know them has told anything.
+    /// The number of tenants in the snapshot that have no record, and whose group's agents supplied no records at all.
     pub unsaid: u64,
 }
 
-/// Makes the State the beginning of a new cluster. Operations go on where they are, and what was answered once is
-/// still answered alike.
+/// Turns the State into that of a new cluster. Open operations continue, and a repeated request still gets its
+/// original answer.
 pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<RestoredState, Refusal> {
     if state.cluster.id.is_empty() {
         return Err(Refusal::Unauthenticated("of a cluster that was never bootstrapped".to_owned()));
@@ -99,7 +99,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         return Err(Refusal::field("audit_keys", format!("lacks one for {id}")));
     }
     let at = now.max(state.clock);
-    // Everything that could not be is found here, before anything is changed; below, no sum runs over.
+    // All checks happen here, before anything is changed. No addition below can overflow.
     let revision_bump = bounds::revision_bump(state, at, &order.heard)?;
     let before = state.hash();
     let (gone, drafts) = reconcile::plan_merges(state, &order.heard);
@@ -113,20 +113,20 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     state.cluster.id = order.cluster_id;
 
     operation::end_restored(state, at);
-    // Like their operations, they may have finished after the copy was made.
+    // Evacuations, like their operations, may have finished after the snapshot.
     state.evacuations.clear();
     crate::tenant::maintenance::cancel_restored(state, at);
     crate::backup::mask::copy::keep_all(state);
     crate::schema::migration::rollout::pause_restored(state);
     fence_all(state, revision_bump, revision);
-    // A token that was spent behind the copy could be spent again.
+    // A token that was used after the snapshot could be used again.
     state.tokens = Default::default();
-    // Sessions may have been ended after the copy was made.
+    // Sessions may have ended after the snapshot.
     state.identities.sessions.clear();
     state.identities.provider_sessions.clear();
-    // They may have been revoked after the copy was made.
+    // Logins may have been revoked after the snapshot.
     state.logins.clear();
-    // An approval may have been used after the copy was made.
+    // An approval may have been used after the snapshot.
     state.policies.approvals.clear();
     let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     principal::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
@@ -141,7 +141,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         record: Some(record.into()),
         retired: Vec::new(),
     };
-    // Ids that were used and are gone again are never used a second time.
+    // The ids of tenants that were created and deleted after the snapshot must not be reused.
     for id in gone {
         state.tombstones.insert(id, at);
     }
@@ -151,7 +151,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     Ok(RestoredState { node, applied, verdicts, unsaid })
 }
 
-/// Agents turn orders of older epochs away, and clients compare placement numbers before epochs.
+/// Bumps epochs and placement numbers. Agents reject orders from older epochs, and clients compare placement numbers first.
 fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for group in state.groups.clone().values() {
         let mut group = group.clone();
@@ -165,7 +165,7 @@ fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for tenant in state.tenants.clone().values() {
         let mut tenant = Tenant::clone(tenant);
         tenant.placement.number = PlacementNumber(tenant.placement.number.0 + revision_bump);
-        // Its placement changed: etags of the lost time fit nothing, and its agent is told anew.
+        // The placement changed. This invalidates etags from after the snapshot, and resends the agent's record.
         tenant.modified = revision;
         state.tenants.insert(tenant.id.clone(), Arc::new(tenant));
     }

@@ -1,4 +1,4 @@
-//! Decides for each tenant and group between the snapshot and agents' later records. Changes nothing.
+//! Compares the snapshot with agents' later records, and decides what to do with each tenant and group. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::{Claim, Name};
 
-/// What is to become of one tenant or group.
+/// The decision about one tenant or group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreDecision {
     pub subject: Subject,
@@ -21,7 +21,7 @@ pub struct RestoreDecision {
     pub name: String,
     pub fate: RestoreOutcome,
     pub clashes: Vec<ConflictCause>,
-    /// Who told of it, the newest first.
+    /// The agents that have a record of it, newest record first.
     pub sources: Vec<(Name, Revision)>,
 }
 
@@ -35,19 +35,19 @@ impl std::fmt::Display for RestoreDecision {
     }
 }
 
-/// How it came out.
+/// The kind of decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestoreOutcome {
-    /// The snapshot did not know it.
+    /// It was missing from the snapshot, and is restored from a record.
     CameBack,
-    /// The snapshot knew it as it was before.
+    /// The snapshot had an older version of it.
     Updated,
     /// A person must decide.
     Fenced,
 }
 
 impl RestoreOutcome {
-    /// The word that people read.
+    /// The outcome as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             RestoreOutcome::CameBack => "came back",
@@ -57,11 +57,11 @@ impl RestoreOutcome {
     }
 }
 
-/// A verdict, and what it takes over.
+/// A decision, with the data to merge into State.
 pub(super) struct PlannedMerge {
     pub verdict: RestoreDecision,
     pub take: NewerData,
-    /// How the operation ends that the snapshot has open for it.
+    /// How to end the tenant's operation that is open in the snapshot.
     pub end: Option<End>,
 }
 
@@ -72,7 +72,7 @@ pub(super) enum NewerData {
     Group(Box<HostedGroup>),
 }
 
-/// Ids that were used behind the snapshot and are gone again, and all verdicts: groups before tenants.
+/// Returns the ids of tenants that were created and deleted after the snapshot, and all decisions, groups first.
 pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
     let records = RecordsBySubject::of(statements);
     let groups: Vec<PlannedMerge> =
@@ -96,7 +96,7 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     (gone, groups.into_iter().chain(tenants.into_values()).collect())
 }
 
-/// How many tenants of the snapshot nobody who should know them has told of.
+/// Counts the snapshot's tenants that have no record, and whose group's agents supplied no records at all.
 pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
     let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
@@ -108,8 +108,8 @@ pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     state.tenants.values().filter(is_unsaid).count() as u64
 }
 
-/// The snapshot holds all that was so at its own revision. What was said before decides nothing: it may be of a node
-/// that was removed since, or of a time that an earlier restore undid.
+/// Whether a record is no newer than the snapshot. Such a record is ignored: it may come from a node that has since been
+/// removed, or from a period that an earlier restore undid.
 fn is_old(state: &State, statement: &Statement) -> bool {
     statement.revision <= state.revision
 }
@@ -202,7 +202,7 @@ fn tenant(
     Some(draft)
 }
 
-/// What others say of where it is, and what the snapshot has that is newer.
+/// Finds the conflicts between a tenant's newest record and its other records or the snapshot.
 fn contradictions(
     known: Option<&Tenant>,
     newest: &Statement,
@@ -238,15 +238,15 @@ fn contradictions(
     clashes
 }
 
-/// How the operation ends that the snapshot has open, now that the tenant was heard of in this status; and whether it
-/// goes on instead.
+/// Decides what happens to the tenant's open operation, given the status in its record. Returns how the operation ends,
+/// and whether it continues instead.
 fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) {
     let Some(operation) = known.operation.as_ref().and_then(|id| state.operations.get(id)) else {
         return (None, false);
     };
     match (operation.kind, status) {
         (Kind::Onboard, Status::Provisioning) | (Kind::Offboard, Status::Deleting) => (None, true),
-        // What it published is kept by the record; whichever login rests then is taken away, forwards or back.
+        // The record has the published password. Whether the rotation finishes or is undone, it disables the unused login.
         (Kind::Rotate, Status::Active | Status::Suspended) => (None, true),
         (Kind::Onboard, Status::Active | Status::Suspended) => (Some(End::Done), false),
         (Kind::Offboard, Status::Active | Status::Suspended) => (Some(End::Undone), false),
@@ -254,7 +254,7 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
     }
 }
 
-/// The snapshot has it, and its host heard later that it is gone. An offboarding that is open proves it by itself.
+/// Handles a tenant in the snapshot that has a later record of its deletion. With an open offboarding that is no conflict.
 fn gone(
     state: &State,
     known: &Tenant,
@@ -271,7 +271,7 @@ fn gone(
     Some(draft)
 }
 
-/// An agent is told everything in order: what it does not hold although it heard later things was not there.
+/// Flags a tenant that its agent has no record of. Records arrive in order, so a later one shows that it was not hosted.
 fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
@@ -282,7 +282,7 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     Some(draft)
 }
 
-/// No two tenants that may resolve hold one claim: all that want it are fenced.
+/// Fences all tenants that want the same claim, so that no two tenants that resolve can share one.
 fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
     let mut wanted: BTreeMap<Claim, BTreeSet<TenantId>> = BTreeMap::new();
     for (id, draft) in drafts.iter() {

@@ -1,11 +1,11 @@
 //! The cluster version: which commands may be proposed, and which releases may take part.
 //!
 //! ```text
-//! every node tells (min ..= max) ─► plan::raise: all of the roll, lately ─► RaiseVersion ─► State.cluster.version
+//! each node reports (min ..= max) ─► plan::plan: all reported recently ─► RaiseVersion ─► State.cluster.version
 //!                    a command of a later version is refused until then ◄───────────────────────┘
 //! ```
-//! A program that knows a version knows every command, field and layout that may be written at it. What is new comes
-//! with a new version: a number in `reeve_types::version`, and a line in `tests/golden/since.txt`.
+//! A node that supports a version can read every command, field and format that may be written at it. Anything new needs
+//! a new version: a number in `reeve_types::version`, and a line in `tests/golden/since.txt`.
 
 pub mod plan;
 
@@ -19,32 +19,32 @@ use crate::machine::command::Command;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// Layouts of a log entry, and since which version each is written.
+/// The formats of a log entry, each with the cluster version from which it is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
 
-/// The layout of an entry that is written at a version.
+/// The entry format that is written at a cluster version.
 pub fn entry_format(version: u32) -> u16 {
     let written = ENTRY_FORMATS.iter().rev().find(|(since, _)| *since <= version);
     written.map_or(ENTRY_FORMATS[0].1, |(_, format)| *format)
 }
 
-/// Whether a program that knows these versions can read an entry of this layout.
+/// Whether a node that supports these versions can read an entry of this format.
 pub fn reads_entry(known: Versions, format: u16) -> bool {
     ENTRY_FORMATS.iter().any(|(since, written)| *written == format && *since <= known.max)
 }
 
-/// Since which version a command may be proposed. One that uses a later field needs that field's version.
+/// The lowest cluster version at which a command may be proposed. Using a newer field requires that field's version.
 pub fn since(command: &Command) -> u32 {
     command.describe().since
 }
 
-/// The name of a command, as its bytes have it. Its derived `Debug` begins with that name.
+/// The serialized name of a command. It is taken from the start of the derived `Debug` output.
 pub fn name(command: &Command) -> String {
     let text = format!("{command:?}");
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
-/// Refuses a command that not every node of the cluster is known to understand.
+/// Refuses a command that needs a higher cluster version.
 pub fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     let (needs, is) = (since(command), state.cluster.version);
     if needs <= is {
@@ -53,16 +53,16 @@ pub fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     Err(Refusal::ClusterVersionTooLow { command: name(command), needs, is, behind: String::new() })
 }
 
-/// An order to let the commands of a version in.
+/// Raises the cluster version, which allows that version's commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaiseVersion {
     pub to: u32,
-    /// What each node of the roll said that it knows. One that came in meanwhile ends the order.
+    /// The versions that each node reported. The command is refused if a node has joined since.
     pub known: BTreeMap<NodeId, Versions>,
 }
 
-/// Raises the version; it never falls, and no node of the roll is left behind.
+/// Raises the version if every node supports it. The version never decreases.
 pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal> {
     if order.to <= state.cluster.version {
         return Ok(Change::none());

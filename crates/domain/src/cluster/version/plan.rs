@@ -7,12 +7,12 @@ use crate::cluster::version::{RaiseVersion, Versions};
 use crate::ids::NodeId;
 use crate::machine::state::State;
 
-/// What the pilot should do about the cluster version.
+/// What the leader should do about the cluster version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VersionDecision {
-    /// Nobody knows more than what is allowed already.
+    /// No node supports a higher version.
     Current,
-    /// Somebody does, and others hold it back.
+    /// Some node supports a higher version, but others prevent raising it.
     Wait(Reason),
     Raise(RaiseVersion),
 }
@@ -20,11 +20,11 @@ pub enum VersionDecision {
 /// What the version waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// These have not told lately what they know.
+    /// These nodes have not reported their versions recently.
     Silent(Vec<NodeId>),
-    /// These know nothing later.
+    /// These nodes support no higher version.
     Behind(Vec<NodeId>),
-    /// The newest of them no longer know what the oldest know.
+    /// The newest nodes no longer support the highest version that the oldest nodes support.
     Apart { needed: u32, known: u32 },
 }
 
@@ -44,8 +44,8 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Decides; `lately` is what each node told within the last moments. Voters and learners count alike: a learner
-/// applies what is committed, too.
+/// Decides whether to raise the version. `lately` holds the versions that each node has recently reported. Learners
+/// count like voters, because they also apply committed entries.
 pub fn plan(state: &State, lately: &BTreeMap<NodeId, Versions>) -> VersionDecision {
     let is = state.cluster.version;
     let known: BTreeMap<NodeId, Versions> =

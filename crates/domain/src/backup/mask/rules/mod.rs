@@ -1,4 +1,4 @@
-//! Masking rules: what becomes of each column's values.
+//! Masking rules, which define how each column's values are masked.
 
 mod noise;
 mod paths;
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub use self::noise::{Decimal, Noise};
 pub use self::paths::Paths;
 
-/// Of all names and constants together, which is about 80,000 columns. The rules travel in one Raft command, and in one
-/// message of at most 4 MiB to the agent.
+/// The limit on the total size of all names and constants, enough for about 80,000 columns. The rules must fit in one
+/// Raft command, and in one message of at most 4 MiB to the agent.
 pub const BYTES_MAX: usize = 3 << 20;
 pub const SHIFT_DAYS_MAX: u32 = 36_500;
 /// The `value` of a shift that leaves placeholder dates alone.
@@ -24,7 +24,7 @@ pub struct Rules {
     pub tables: BTreeMap<String, TableRule>,
 }
 
-/// What becomes of a table's rows.
+/// How a table's rows are masked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum TableRule {
@@ -32,7 +32,7 @@ pub enum TableRule {
     Columns(BTreeMap<String, Rule>),
 }
 
-/// What becomes of a column's values. NULL always stays NULL.
+/// How a column's values are masked. NULL always stays NULL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Rule {
@@ -41,15 +41,15 @@ pub enum Rule {
     Constant(String),
     Hash,
     Fake(Fake),
-    /// By 1 to `days` days in either direction, and alike for all rows with the same value in the column `by`.
+    /// Moves a date by 1 to `days` days in either direction. Rows with the same value in column `by` move equally.
     Shift {
         days: u32,
         by: Option<String>,
-        /// Placeholders such as 9999-12-31 stay, so that no date leaves the years that drivers can read.
+        /// Leaves placeholders such as 9999-12-31 unchanged, so that no date moves outside the range that drivers can read.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         bounded: bool,
     },
-    /// Equal numbers move alike only in rows with the same value in the column `by`.
+    /// Adds noise to a number. Equal numbers get the same noise only in rows with the same value in column `by`.
     Noise {
         noise: Noise,
         by: Option<String>,
@@ -80,7 +80,7 @@ pub enum Fake {
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
     ///
-    /// Every setting is in a field that release 0.2 has. So it refuses a newer rule, and cannot drop a part of one.
+    /// Every setting uses a field that release 0.2 knows, so that release refuses a newer rule instead of ignoring a part.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {
@@ -133,7 +133,7 @@ impl Rule {
         }
     }
 
-    /// Noise can be too small to change a value, and kept paths can be all that a document has.
+    /// Whether the rule may leave a value unchanged: noise can be too small, and a document may have only kept paths.
     fn may_keep_all(&self) -> bool {
         match self {
             Rule::Keep | Rule::Noise { .. } => true,
@@ -190,7 +190,7 @@ impl Fake {
 }
 
 impl Rules {
-    /// Whether a copy with these rules could be a plain one.
+    /// Whether these rules might leave all data unmasked.
     pub fn keep_everything(&self) -> bool {
         self.tables.values().all(|table| match table {
             TableRule::Empty => false,
@@ -206,13 +206,13 @@ impl Rules {
         })
     }
 
-    /// For the audit log.
+    /// Describes the rules for the audit log.
     pub fn summary(&self) -> String {
         let (kept, masked, empty) = self.counts();
         format!("{masked} columns masked, {kept} kept, {empty} tables empty")
     }
 
-    /// The kept columns, the masked columns and the empty tables.
+    /// Counts the kept columns, the masked columns and the emptied tables.
     fn counts(&self) -> (usize, usize, usize) {
         let (mut kept, mut masked, mut empty) = (0, 0, 0);
         for table in self.tables.values() {

@@ -59,7 +59,7 @@ impl fmt::Display for Noise {
 }
 
 impl Decimal {
-    /// How many decimals the stored integer has.
+    /// The number of decimal places in the stored integer.
     pub const SCALE: i32 = 6;
     const ONE: i64 = 1_000_000;
 
@@ -75,7 +75,7 @@ impl Decimal {
         millionths.filter(|_| fits).map(Decimal)
     }
 
-    /// How many decimals it needs.
+    /// The number of decimal places needed to print it exactly.
     pub fn decimals(self) -> i32 {
         let zeros = (1..=6).take_while(|power| self.0 % 10i64.pow(*power) == 0);
         Decimal::SCALE - zeros.count() as i32

@@ -1,6 +1,7 @@
 //! Reads which migrations a database has from its tool's history table, by that tool's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::error::clip;
 use crate::squash::{Baseline, flyway_baseline};
@@ -11,11 +12,24 @@ use crate::{Layout, Migration, flyway, history, namesakes};
 pub const LEDGER_TABLE: &str = "schema_migrations";
 /// Where Hasura keeps its history, if its metadata is in the same database: schema and table.
 pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
-/// The end of the error message for a history that is ambiguous because a squash reused an earlier file's name.
-pub const AMBIGUOUS: &str = "or the baseline that replaced it";
 /// The maximum number of migrations that one error message lists.
 const NAMED_MAX: usize = 3;
 const KEY_CHARS_MAX: usize = 60;
+
+/// Why a history does not fit the channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// A squash reused an earlier file's name, so a row may stand for either file.
+    Ambiguous(String),
+    Other(String),
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Mismatch::Ambiguous(why) | Mismatch::Other(why)) = self;
+        f.write_str(why)
+    }
+}
 
 /// One row of [`query`].
 #[derive(Clone, Debug)]
@@ -109,13 +123,13 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
     Some(format!("SELECT {} FROM {table} AS reeve_row {rest}", columns.join(", ")))
 }
 
-/// The numbers of the versions that the rows show as applied. The error says why they do not fit the channel.
+/// The numbers of the versions that the rows show as applied.
 pub fn versions(
     layout: Layout,
     rows: &[Row],
     versions: &[Migration],
     baseline: Option<&Baseline>,
-) -> Result<BTreeSet<u32>, String> {
+) -> Result<BTreeSet<u32>, Mismatch> {
     if layout == Layout::Drizzle {
         let files = versions.iter().chain(baseline.map(|baseline| &baseline.migration));
         let mut applied = read(layout, &by_drizzle_names(rows, files), versions, baseline)?;
@@ -162,7 +176,7 @@ fn read(
     rows: &[Row],
     versions: &[Migration],
     baseline: Option<&Baseline>,
-) -> Result<BTreeSet<u32>, String> {
+) -> Result<BTreeSet<u32>, Mismatch> {
     let key_of = |migration: &Migration| match layout {
         Layout::Drizzle => migration.name.clone(),
         _ => history::key(layout, migration).unwrap_or_default(),
@@ -174,10 +188,10 @@ fn read(
     };
     let rows = reader.last_rows(rows);
     if let Some(failed) = rows.iter().find(|row| row.state == "failed") {
-        return Err(format!(
+        return Err(Mismatch::Other(format!(
             "its migration {} failed, and may be half-applied. Resolve that with {layout} and import again",
             names([&failed.key])
-        ));
+        )));
     }
     reader.check_names(&rows, versions, baseline)?;
     let mut applied = reader.named(&rows)?;
@@ -190,10 +204,10 @@ fn read(
     let has_reached = |row: &&Row| row.state != "undone" && Some(number(&row.key)) >= floor;
     if floor.is_some() && !rows.is_empty() {
         if !rows.iter().any(has_reached) {
-            return Err(format!(
+            return Err(Mismatch::Other(format!(
                 "it is older than {}, with which the channel begins. Migrate it that far with Flyway and import again",
                 versions[0].name
-            ));
+            )));
         }
         applied.insert(1);
     }
@@ -252,7 +266,7 @@ impl Reader<'_> {
         rows: &[&Row],
         versions: &[Migration],
         baseline: Option<&Baseline>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Mismatch> {
         let numbers = self.numbers();
         for (place, row) in rows.iter().filter(|row| row.state == "applied").enumerate() {
             let Some(&number) = numbers.get(&self.identity(&row.key)) else {
@@ -268,21 +282,21 @@ impl Reader<'_> {
                 && baseline
                     .is_some_and(|one| namesakes::other_name(self.layout, row, &one.migration).is_none());
             if !is_squashed && !is_of_baseline {
-                return Err(format!(
+                return Err(Mismatch::Other(format!(
                     "its version {} is {}, and the channel's is {name}. If they are different migrations, delete that \
                      row from the source's history table and import again; the next migration then runs {name}. If \
                      they are the same, put the channel's name into the row",
                     names([&row.key]),
                     names([other]),
                     name = file.name
-                ));
+                )));
             }
         }
         Ok(())
     }
 
     /// The versions that have a row of their own, or are covered by a row for the channel's baseline.
-    fn named(&self, rows: &[&Row]) -> Result<BTreeSet<u32>, String> {
+    fn named(&self, rows: &[&Row]) -> Result<BTreeSet<u32>, Mismatch> {
         let numbers = self.numbers();
         let with_state = |state: &str| -> BTreeSet<u32> {
             let rows = rows.iter().filter(|row| row.state == state);
@@ -304,10 +318,10 @@ impl Reader<'_> {
                 return Ok(applied);
             }
             if applied.len() == 1 && squashed.first() == Some(namesake) {
-                return Err(format!(
-                    "its only migration, {}, may be the first file {AMBIGUOUS}",
+                return Err(Mismatch::Ambiguous(format!(
+                    "its only migration, {}, may be the first file or the baseline that replaced it",
                     names([key])
-                ));
+                )));
             }
         }
         applied.extend(squashed.iter());
@@ -315,7 +329,7 @@ impl Reader<'_> {
     }
 
     /// The versions covered by a Flyway baseline row or by golang-migrate's single row: all up to that row's version.
-    fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, String> {
+    fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, Mismatch> {
         let marks = rows.iter().filter(|row| row.state == "baseline");
         let Some(mark) = marks.map(|row| &row.key).max_by_key(|key| number(key)) else {
             return Ok(Vec::new());
@@ -337,7 +351,10 @@ impl Reader<'_> {
         let mut applied: Vec<u32> = numbered.map(|(version, _)| version).collect();
         if let Some((key, versions)) = squashed {
             if versions.iter().any(|version| !applied.contains(version)) && self.keys.contains(key) {
-                return Err(format!("its version, {}, may be an early file {AMBIGUOUS}", names([key])));
+                return Err(Mismatch::Ambiguous(format!(
+                    "its version, {}, may be an early file or the baseline that replaced it",
+                    names([key])
+                )));
             }
             // If the baseline's file ran, only the versions squashed into it count. It lacks versions merged later.
             let ran_file = |row: &&Row| {
@@ -359,7 +376,7 @@ impl Reader<'_> {
 
     /// Fails if the database has a migration that the channel lacks. That migration would run again if it were pushed
     /// later, or if the channel has it under another name.
-    fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), String> {
+    fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), Mismatch> {
         let numbers = self.numbers();
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
         let is_start = |row: &Row| is_baseline(row) || numbers.get(&self.identity(&row.key)) == Some(&1);
@@ -382,11 +399,11 @@ fn number(key: &str) -> Version {
     Version::new(key.split(['.', '_']))
 }
 
-fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
-    format!(
+fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
+    Mismatch::Other(format!(
         "it has {}, which the channel lacks. Push the migrations that it has and import again",
         names(keys)
-    )
+    ))
 }
 
 /// Lists keys for an error message. They are untrusted, so they are escaped and shortened.

@@ -42,13 +42,12 @@ pub(crate) async fn read<'a>(
     if own.highest() > newest {
         return Err(beyond(own.highest()));
     }
-    let of_tool = match read_histories(session, channel).await {
-        Err(error) if own.highest() > 0 && error.to_string().contains(applied::AMBIGUOUS) => None,
+    let of_tool = match read_histories(session, channel, own.highest() > 0).await? {
         // Reeve does not write Hasura's history, so it and the ledger each hold part of the applied versions.
-        Ok(Some((versions, repeatables))) if channel.layout == Layout::Hasura => {
+        Some((versions, repeatables)) if channel.layout == Layout::Hasura => {
             Some((&versions | &own.0, repeatables))
         }
-        result => result?,
+        found => found,
     };
     let (has, found) = match of_tool.filter(|(versions, _)| *versions != own.0) {
         None if own.highest() == 0 => {
@@ -101,10 +100,12 @@ pub async fn record(
     Ok(())
 }
 
-/// The versions and the repeatable files that the tool has recorded. `None` if the dump has no table of the tool's.
+/// The versions and the repeatable files that the tool has recorded. `None` if the dump has no table of the tool's,
+/// or if that table is ambiguous and Reeve's ledger can be used instead.
 async fn read_histories<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,
+    has_ledger: bool,
 ) -> Result<Option<(BTreeSet<u32>, Vec<&'a Migration>)>, Error> {
     let (mut versions, mut repeatables) = (BTreeSet::new(), Vec::new());
     for (schema, setup) in channel.setup.each_history() {
@@ -118,7 +119,10 @@ async fn read_histories<'a>(
         let (numbers, files): (Vec<u32>, Vec<Migration>) =
             own.map(|(number, one)| (number, one.in_its_history().into_owned())).unzip();
         let baseline = channel.baseline.as_ref().filter(|_| channel.setup.histories.is_empty());
-        let applied = applied::versions(channel.layout, &rows, &files, baseline).map_err(unknown)?;
+        let applied = match applied::versions(channel.layout, &rows, &files, baseline) {
+            Err(applied::Mismatch::Ambiguous(_)) if has_ledger => return Ok(None),
+            result => result.map_err(unknown)?,
+        };
         versions.extend(applied.iter().filter_map(|place| numbers.get(*place as usize - 1)));
         repeatables.extend(
             channel

@@ -1,6 +1,6 @@
 //! Which versions a tool's history table shows as applied, and which versions a baseline stands for.
 
-use reeve_schema::applied::{self, Row};
+use reeve_schema::applied::{self, Mismatch, Row};
 use reeve_schema::squash::{self, Baseline, Stored};
 use reeve_schema::{Folder, Kind, Layout, Migration, history};
 
@@ -26,10 +26,11 @@ fn rows(words: &str) -> Vec<Row> {
 }
 
 #[track_caller]
-fn check(found: Result<std::collections::BTreeSet<u32>, String>, expected: &str, case: &str) {
+fn check(found: Result<std::collections::BTreeSet<u32>, Mismatch>, expected: &str, case: &str) {
     match found {
         Ok(numbers) => assert_eq!(format!("{:?}", Vec::from_iter(numbers)), expected, "{case}"),
-        Err(why) => assert!(why.contains(expected), "{case}: {why}"),
+        Err(Mismatch::Ambiguous(why)) => assert_eq!(expected, "ambiguous", "{case}: {why}"),
+        Err(Mismatch::Other(why)) => assert!(why.contains(expected), "{case}: {why}"),
     }
 }
 
@@ -51,7 +52,7 @@ fn a_history_is_read_by_its_tools_rules() {
         (Prisma, "a b c / all 2", "a", "[1]"),
         (Prisma, "a b c / a 2", "a c", "[1, 2, 3]"),
         (Prisma, "a b c d / a 3", "a b", "[1, 2]"),
-        (Prisma, "a b c / a 2", "a", "may be the first file or the baseline"),
+        (Prisma, "a b c / a 2", "a", "ambiguous"),
         (Sqlx, "1_a 2_b 3_c / 2_all 2", "2", "[1, 2]"),
         (Goose, numbered, "1 2 2:undone 3", "[1, 3]"),
         (Goose, numbered, "1 2 2:undone 2", "[1, 2]"),
@@ -60,7 +61,7 @@ fn a_history_is_read_by_its_tools_rules() {
         (GolangMigrate, numbered, "2:failed", "failed"),
         (GolangMigrate, numbered, "4:baseline", "it has 4, which"),
         (GolangMigrate, "1_a 2_b 3_c / 2_all 2", "2:baseline", "[1, 2]"),
-        (GolangMigrate, "1_a 2_b 3_c / 1_all 2", "1:baseline", "may be an early file"),
+        (GolangMigrate, "1_a 2_b 3_c / 1_all 2", "1:baseline", "ambiguous"),
         (Flyway, flyway, "1.0 3 view:repeatable", "[1, 3]"),
         (Flyway, flyway, "1 2 3 3:undone", "[1, 2]"),
         (Flyway, flyway, "1 2 2:deleted 9 9:deleted", "[1]"),

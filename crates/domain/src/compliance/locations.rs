@@ -57,12 +57,14 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
         }
         all.append(&mut own);
     }
+    let visible = family.relatives.iter().filter(|one| !one.hidden).map(|one| &one.id);
+    let present: BTreeSet<(&Name, &str)> = visible
+        .chain([&tenant.id])
+        .flat_map(|id| cdc::sinks_of(state, id))
+        .map(|(_, sink)| (&sink.region, sink.url.as_str()))
+        .collect();
     for (name, sink) in &family.sinks {
-        let mut present = all.iter().filter(|place| place.kind == "sink");
-        let suffix = format!(" to {}", sink.url);
-        if !present
-            .any(|place| place.region.as_ref() == Some(&sink.region) && place.detail.ends_with(&suffix))
-        {
+        if !present.contains(&(&sink.region, sink.url.as_str())) {
             all.push(Location {
                 kind: "former sink",
                 name: sink.url.clone(),

@@ -9,11 +9,12 @@
 //! ```
 //!
 //! `store` describes where PostgreSQL's records are kept, and searches both logs. `checkpoint` schedules the signed
-//! checkpoints of both.
+//! checkpoints of both. `detail` is the fixed format in which records name clones, exports and sinks.
 
 mod canonical;
 mod chain;
 pub mod checkpoint;
+pub mod detail;
 mod record;
 pub mod store;
 

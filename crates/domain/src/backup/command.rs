@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::deleted::give_up;
 use super::retention::{expire, remove};
 use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
+use crate::audit::detail;
 use crate::backup::mask::copy;
 use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 use crate::ids::Stamp;
@@ -184,12 +185,12 @@ impl Command {
                 Description::new(RELEASE_0_1, "tenant.clone", on_fleet(CreateTenant), effect)
                     .since_if(RELEASE_0_2, order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
-                    .detail(move || format!("{} from {} of {}", order.slug, order.point, order.original))
+                    .detail(move || detail::of_clone(order.slug.as_str(), &order.point, &order.original))
             }
             Command::Undelete(order) =>
                 Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&order.tenant, None))
                     .since_if(RELEASE_0_2, order.accept_differences)
-                    .detail(move || format!("was {}", order.tenant)),
+                    .detail(move || detail::of_undelete(&order.tenant)),
             Command::Import(order) =>
                 Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
                     .since_if(RELEASE_0_2, order.accept_differences || order.create.needs_release_0_2())

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::RecordFields;
+use crate::audit::detail::{self, Origin};
 use crate::audit::store::tenants;
 use crate::cluster::version;
 use crate::ids::{Stamp, TenantId};
@@ -106,10 +107,10 @@ impl Lineage {
     /// Adds a tenant by the first record of its chain.
     pub fn add(&mut self, id: &TenantId, first: &RecordFields) {
         self.created.insert(id.clone(), first.stamp);
-        if let Some(original) = original_of(first) {
-            let masked = first.action == "tenant.clone_masked" && masks_something(first);
-            self.link(&original, id, first.reason.split(' ').next(), masked);
-        } else if let Some(tenants::Origin::Undeleted(former)) = tenants::origin(first) {
+        let origin = detail::origin(first);
+        if let (Some(original), Some(Origin::Named(slug))) = (detail::original_of(first), &origin) {
+            self.link(&original, id, Some(slug.as_str()), detail::is_masked(first));
+        } else if let Some(Origin::Undeleted(former)) = origin {
             self.link(&former, id, None, false);
             self.earlier.insert(id.clone(), former);
         } else if first.action == "tenant.import" {
@@ -185,19 +186,18 @@ impl Lineage {
 impl Family {
     /// Adds a record if it is of an export or a stream. It is from the chain of the tenant or of a relative.
     pub fn add(&mut self, record: &RecordFields) {
-        let is_masked = match record.action.as_str() {
-            _ if record.outcome != "done" => return,
-            "tenant.export" => false,
-            "tenant.export_masked" => masks_something(record),
-            "cdc.create" => !record.reason.contains(", not masked"),
-            _ => return,
-        };
+        let sends_rows =
+            matches!(record.action.as_str(), "tenant.export" | "tenant.export_masked" | "cdc.create");
+        if !sends_rows || record.outcome != "done" {
+            return;
+        }
         let relative = self.relatives.iter().find(|one| one.id.as_str() == record.shard);
-        let masked = is_masked || relative.is_some_and(|one| one.masked);
+        let masked = detail::is_masked(record) || relative.is_some_and(|one| one.masked);
         let is_hidden = relative.is_some_and(|one| one.hidden);
         let name = relative.map_or(&self.name, |one| &one.name).clone();
         if record.action == "cdc.create" {
-            if let Some(sink) = destination(&record.reason, masked) {
+            if let Some((url, region)) = detail::sink(record) {
+                let sink = Destination { url: url.to_owned(), region, masked };
                 self.insert_sink(name, sink.shown(is_hidden));
             }
             return;
@@ -246,25 +246,6 @@ impl Destination {
         }
         self
     }
-}
-
-/// The tenant that was cloned, if this is the first record of a clone.
-pub fn original_of(record: &RecordFields) -> Option<TenantId> {
-    let is_clone = matches!(record.action.as_str(), "tenant.clone" | "tenant.clone_masked");
-    let (_, rest) = record.reason.split_once(" of ").filter(|_| is_clone)?;
-    rest.split([' ', ',', ';']).find_map(|word| TenantId::parse(word).ok())
-}
-
-/// Rules may keep every column of every table.
-fn masks_something(record: &RecordFields) -> bool {
-    let mut parts = record.reason.split("; ");
-    !parts.any(|part| part.starts_with("0 columns masked") && part.ends_with(" 0 tables empty"))
-}
-
-/// Reads "to URL in REGION, …".
-fn destination(reason: &str, masked: bool) -> Option<Destination> {
-    let (url, rest) = reason.strip_prefix("to ")?.split_once(" in ")?;
-    Some(Destination { url: url.to_owned(), region: Name::parse(rest.split(',').next()?).ok()?, masked })
 }
 
 fn present_sinks<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = Destination> + 'a {

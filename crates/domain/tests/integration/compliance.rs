@@ -13,7 +13,7 @@ use reeve_domain::machine::operation::Goal;
 use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
-use reeve_domain::tenant::lineage::{self, Family};
+use reeve_domain::tenant::lineage::Family;
 use reeve_domain::values::Slug;
 use reeve_domain::{Actor, Command, Stamp, TenantId};
 
@@ -154,7 +154,7 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
     };
     let cloned = world.say(Command::Backup(backup::Command::Clone(Box::new(clone))));
     let mut record = audit::decode(&cloned.record.unwrap().canonical).unwrap();
-    assert_eq!(lineage::original_of(&record), Some(tenant(1)));
+    assert_eq!(audit::detail::original_of(&record), Some(tenant(1)));
 
     let mut log = AccessLog::default();
     log.add(&record);

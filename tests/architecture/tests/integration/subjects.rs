@@ -14,7 +14,7 @@ const MAY_USE: [(&str, &str); 12] = [
     ("group", "access backup relocation schema stream tenant"),
     ("relocation", "backup group schema stream tenant"),
     ("schema", "group stream tenant"),
-    ("stream", "access backup group tenant"),
+    ("stream", "access audit backup group tenant"),
     ("tenant", "audit backup cluster group relocation schema stream"),
     ("machine", "access audit backup cluster group relocation schema stream tenant monitoring::alert"),
     ("monitoring", "access audit backup cluster group relocation schema stream tenant"),

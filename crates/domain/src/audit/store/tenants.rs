@@ -1,6 +1,5 @@
-//! Decides which tenants a member may report on, and reads a tenant's former names from its first audit record.
+//! Decides which tenants a member may report on, and finds their slugs.
 
-use crate::audit::RecordFields;
 use crate::backup::deleted;
 use crate::ids::TenantId;
 use crate::machine::operation::{Executor, Operation, StepAssignee};
@@ -38,24 +37,4 @@ pub fn slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a str> {
     let known = deleted::slug_of(state, tenant).ok();
     let known = known.or_else(|| state.erasures.get(tenant)?.slug.as_ref());
     known.map(|slug| slug.as_str())
-}
-
-/// How a tenant was created.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    Named(String),
-    /// It was undeleted from this tenant, and has a new id and perhaps another slug.
-    Undeleted(TenantId),
-}
-
-/// Reads the first record of a tenant's shard.
-pub fn origin(first: &RecordFields) -> Option<Origin> {
-    let mut words = first.reason.split([' ', ';']);
-    match first.action.as_str() {
-        "tenant.create" | "tenant.import" | "tenant.clone" | "tenant.clone_masked" => {
-            Some(Origin::Named(words.next()?.to_owned()))
-        }
-        "tenant.undelete" => TenantId::parse(words.nth(1)?).ok().map(Origin::Undeleted),
-        _ => None,
-    }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Request;
+use crate::audit::detail;
 use crate::backup::restore::{self, CloneTenant};
 use crate::cluster::version;
 use crate::ids::{OperationId, Stamp, TenantId};
@@ -63,7 +64,7 @@ impl MakeCopy {
     /// The detail of its audit record.
     pub(crate) fn summary(&self) -> String {
         let clone = &self.clone;
-        let mut reason = format!("{} from {} of {}", clone.slug, clone.point, clone.original);
+        let mut reason = detail::of_clone(clone.slug.as_str(), &clone.point, &clone.original);
         if let Some(lifetime_ms) = self.lifetime_ms {
             reason += &format!("; expires in {} s", lifetime_ms / 1_000);
         }

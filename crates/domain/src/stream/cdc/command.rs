@@ -11,6 +11,7 @@ use super::{
     CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
     TABLES_MAX, status,
 };
+use crate::audit::detail;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
@@ -103,7 +104,7 @@ impl Order {
 }
 
 impl Spec {
-    /// For audit records and approvals. `lineage` parses it.
+    /// For audit records and approvals.
     pub fn summary(&self) -> String {
         let channel = self.source.channel().map(|name| format!("channel {name} "));
         let tables = match self.tables.len() {
@@ -111,9 +112,9 @@ impl Spec {
             1..=10 => self.tables.join(" "),
             count => format!("{count} tables"),
         };
-        let masked = if self.mask.is_some() { "masked" } else { "not masked" };
         let (channel, sink) = (channel.unwrap_or_default(), &self.sink);
-        format!("{channel}to {} in {}, {tables}, {masked}", sink.url, sink.region)
+        let stream = detail::of_stream(&sink.url, &sink.region, &tables, self.mask.is_some());
+        format!("{channel}{stream}")
     }
 }
 

@@ -1,9 +1,10 @@
 //! Tests the choice of the audit store, members' chain heads, the alerts about auditing, and search paging.
 
+use reeve_domain::audit::detail::{self, Origin};
 use reeve_domain::audit::store::layout::PartName;
 use reeve_domain::audit::store::reports::{self, Report, Reports};
 use reeve_domain::audit::store::search::{Event, Filter, Hits, start_of};
-use reeve_domain::audit::store::tenants::{self, Origin};
+use reeve_domain::audit::store::tenants;
 use reeve_domain::audit::store::{MemberHead, Order, Position, UsedStore, choose};
 use reeve_domain::group::ReportMember;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
@@ -96,7 +97,7 @@ fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
     let origin = |number| {
         let mut records = world.applied.iter().filter_map(|applied| applied.record.as_ref());
         let first = records.find(|record| record.shard == tenant(number).as_str()).unwrap();
-        tenants::origin(&audit::decode(&first.canonical).unwrap())
+        detail::origin(&audit::decode(&first.canonical).unwrap())
     };
     assert_eq!(origin(1), Some(Origin::Named("cho-ray".into())));
     assert_eq!(origin(50), Some(Origin::Undeleted(tenant(1))));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use reeve_convert::{self as convert, BadField};
+use reeve_domain::audit::detail::{self, Origin};
 use reeve_domain::audit::{self, Head, Record};
 use reeve_domain::values::Slug;
 use reeve_domain::{Revision, State, TenantId};
@@ -226,7 +227,7 @@ impl AuditHandler {
             return Ok(tenant.id.clone());
         }
         let (archive, tombstones) = (self.ctx.node.archive.clone(), state.tombstones.clone());
-        let wanted = slug.to_owned();
+        let wanted = Origin::Named(slug.to_owned());
         let search = move || {
             let mut deleted: Vec<_> = tombstones.iter().map(|(id, at)| (at, id)).collect();
             deleted.sort();
@@ -235,7 +236,7 @@ impl AuditHandler {
                 let first = first.and_then(|record| audit::decode(&record.canonical).ok());
                 // The reason starts with the slug. Operations that the same change started follow it, after a ';'.
                 if first.is_some_and(|first| {
-                    first.action == "tenant.create" && first.reason.split(';').next() == Some(&wanted)
+                    first.action == "tenant.create" && detail::origin(&first).as_ref() == Some(&wanted)
                 }) {
                     return Ok(Some(id.clone()));
                 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_convert::audit_event::{event, event_from_wire};
+use reeve_domain::audit::detail::{self, Origin};
 use reeve_domain::audit::store::reports;
 use reeve_domain::audit::store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
-use reeve_domain::audit::store::tenants::{self, Origin};
+use reeve_domain::audit::store::tenants;
 use reeve_domain::cluster::version;
 use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, audit};
 use reeve_proto::error::{self, Reason};
@@ -280,7 +281,7 @@ fn history(
     let mut ids = vec![id];
     loop {
         let first = Chain::new(archive, state, ids.last()).read(1, 1)?.pop();
-        match first.and_then(|(_, record)| tenants::origin(&record)) {
+        match first.and_then(|(_, record)| detail::origin(&record)) {
             Some(Origin::Undeleted(former)) if !ids.contains(&former) => ids.push(former),
             Some(Origin::Named(slug)) => return Ok((ids, Some(slug))),
             _ => return Ok((ids, None)),

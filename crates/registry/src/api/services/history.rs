@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use reeve_domain::audit::{self, RecordFields};
 use reeve_domain::compliance::data_access::{self, AccessLog};
-use reeve_domain::tenant::lineage::{self, Family, Lineage};
+use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::{Stamp, State, TenantId};
 
 use crate::archive::{Archive, ArchiveError};
@@ -60,7 +60,7 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
             continue;
         };
         origins.lineage.add(id, &record);
-        if let Some(original) = lineage::original_of(&record) {
+        if let Some(original) = audit::detail::original_of(&record) {
             origins.clonings.entry(original).or_default().push(record);
         }
     }
@@ -78,7 +78,7 @@ pub(super) fn read(
     let mut log = AccessLog::default();
     let cut = scan(archive, state, tenant, since, |record| {
         // A clone's first record counts as access to its original, not to the clone.
-        if lineage::original_of(record).is_none() {
+        if audit::detail::original_of(record).is_none() {
             log.add(record);
         }
         family.add(record);

@@ -3,6 +3,7 @@
 mod noise;
 mod paths;
 
+use crate::audit::detail;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -209,7 +210,7 @@ impl Rules {
     /// Describes the rules for the audit log.
     pub fn summary(&self) -> String {
         let (kept, masked, empty) = self.counts();
-        format!("{masked} columns masked, {kept} kept, {empty} tables empty")
+        detail::of_mask(masked, kept, empty)
     }
 
     /// Counts the kept columns, the masked columns and the emptied tables.

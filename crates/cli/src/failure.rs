@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reeve_client::v1::ErrorReason;
+use reeve_domain::machine::frozen_text::ASK_ANOTHER_PERSON;
 use reeve_proto::error::{info, next_step, reason_name};
 use tonic::{Code, Status};
 
@@ -147,7 +148,7 @@ impl From<reeve_client::Error> for Failure {
             _ => String::new(),
         };
         let needs_another_person =
-            matches!(&error, Error::Denied(by) if by.message().ends_with("; ask another person"));
+            matches!(&error, Error::Denied(by) if by.message().ends_with(ASK_ANOTHER_PERSON));
         let fix = match (reason, exit) {
             _ if needs_another_person => "have another person run `reeve approval approve`",
             (Some(reason), _) => fix_of(reason),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::machine::operation::WARNING;
+use reeve_domain::machine::frozen_text::WARNING;
 use reeve_domain::tenant::maintenance::task::Maintain;
 use reeve_domain::tenant::maintenance::{Job, Kind, Outcome, Run, TenantResult, plan};
 use reeve_domain::{State, TenantId};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use reeve_domain::machine::frozen_text::WARNING;
 use reeve_domain::machine::operation::{
-    Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task, WARNING,
+    Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task,
 };
 use reeve_domain::machine::stored_text;
 use reeve_domain::{Operation, State};

@@ -26,7 +26,7 @@ impl Proof {
 
     /// Adds what the operation's result shows as warnings.
     pub fn with_warnings(mut self, warnings: &[String]) -> Proof {
-        let prefix = reeve_domain::machine::operation::WARNING;
+        let prefix = reeve_domain::machine::frozen_text::WARNING;
         let lines = warnings.iter().map(|warning| format!("{prefix}{warning}"));
         self.lines.splice(..0, lines);
         self

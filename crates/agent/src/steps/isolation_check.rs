@@ -1,6 +1,7 @@
 //! The step `audit`: runs the isolation checks for one tenant and fails on any finding.
 
 use reeve_database::Error;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_domain::tenant::isolation::Rule;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
@@ -30,6 +31,6 @@ fn proof(context: &Context<'_>) -> Proof {
         false => checked.map(Rule::code).collect::<Vec<_>>().join(", "),
     };
     let mut proof = Proof::of(format!("isolation check: {checked} checked, no blocking finding"));
-    proof.lines.extend(skipped.iter().map(|one| format!("not checked: {one}")));
+    proof.lines.extend(skipped.iter().map(|one| format!("{NOT_CHECKED}{one}")));
     proof
 }

@@ -6,7 +6,7 @@
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
 use reeve_database::isolation::attempts::refusal;
-use reeve_domain::tenant::isolation::ESCAPES_NOT_CHECKED;
+use reeve_domain::machine::frozen_text::ESCAPES_NOT_CHECKED;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::{Context, probe};

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::machine::frozen_text::CANNOT_ARCHIVE_WAL;
 use reeve_host::pitr::Pitr;
 use reeve_host::store;
 use reeve_proto::v1::{StoreAccess, StoreCheckOrder, StoreCheckReport};
@@ -64,7 +65,7 @@ impl Check {
         if let Some(pitr) = archiver {
             let access = self.order.store.clone().unwrap_or_default();
             let tested = pitr.test_repository(&store, access, &own).await;
-            let skipped = tested.map_err(|error| format!("cannot archive WAL there: {error}"))?;
+            let skipped = tested.map_err(|error| format!("{CANNOT_ARCHIVE_WAL} there: {error}"))?;
             report.skipped = skipped.unwrap_or_default().to_owned();
         }
         store.put_text(&self.marker(), "").await.map_err(why)?;

@@ -1,6 +1,7 @@
 //! Checks instance-wide state: database privileges, roles, sessions, settings and tablespaces.
 
-use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
+use reeve_domain::machine::frozen_text::ORPHANED;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::{AllowedObjects, CheckTarget, found, shared_server, tenant};
@@ -340,7 +341,7 @@ pub async fn check(
         // An object with a tenant's name may belong to a tenant that this agent has no record of yet. Any other belongs
         // to no tenant.
         let subject = match &of {
-            Some(_) => format!("{NOBODYS}{kind} {name}"),
+            Some(_) => format!("{ORPHANED}{kind} {name}"),
             None => format!("unknown {kind} {name}"),
         };
         found(Rule::Unknown, tenant(of), subject, "")

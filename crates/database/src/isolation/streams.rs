@@ -2,6 +2,8 @@
 //!
 //! A move's objects are accepted by name: only the admin account can create them, and the agent removes them when the
 //! move ends.
+//!
+//! A subject is an object's key, which the catalog queries build. A finding's id is a hash of it, so its format is fixed.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reeve_convert::time;
 use reeve_domain::TenantId;
+use reeve_domain::machine::frozen_text;
 use reeve_proto::v1::{ActivityQuestion, DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 
@@ -170,13 +171,14 @@ pub async fn signal(
         .bind(statement_start);
     let signalled: Option<Option<bool>> =
         query.fetch_optional(server).await.map_err(|error| Error::from(error).to_string())?;
+    let session = frozen_text::session(pid);
     match signalled {
         Some(Some(true)) => Ok(MemberActivity::default()),
-        Some(None) => Err(format!("that statement of session {pid} has already ended")),
-        None if session_start.is_some() => Err(format!("session {pid} has already ended")),
+        Some(None) => Err(format!("that statement of {session} has already ended")),
+        None if session_start.is_some() => Err(format!("{session} has already ended")),
         Some(Some(false)) if !terminate => {
-            Err(format!("session {pid} runs no statement, so only --terminate can end its transaction"))
+            Err(format!("{session} runs no statement, so only --terminate can end its transaction"))
         }
-        _ => Err(format!("the tenant's services and personal logins have no session {pid}")),
+        _ => Err(format!("the tenant's services and personal logins have no {session}")),
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod audit_summary;
 pub mod command;
 pub mod entry;
 pub(crate) mod event;
+pub mod frozen_text;
 mod object_hash;
 pub mod operation;
 pub(crate) mod refusal;

@@ -4,7 +4,7 @@
 //! produce the same bytes. Their wording is therefore fixed, and is improved here on the way out. Audit records are shown
 //! as stored, because readers verify their hashes.
 
-use crate::tenant::isolation::NOBODYS;
+use crate::machine::frozen_text::ORPHANED;
 
 /// Phrases as stored, and as shown.
 const PHRASES: [(&str, &str); 15] = [
@@ -51,7 +51,7 @@ pub fn message(stored: &str) -> String {
 
 /// Returns the subject of a finding in the wording that users see.
 pub fn finding_subject(stored: &str) -> String {
-    match stored.strip_prefix(NOBODYS) {
+    match stored.strip_prefix(ORPHANED) {
         Some(object) => format!("orphaned {object}"),
         None => stored.to_owned(),
     }

@@ -10,12 +10,12 @@ use reeve_database::backup::shortened;
 use reeve_database::integrity::{Relation, amcheck, folder_of, list};
 use reeve_domain::TenantId;
 use reeve_domain::group::integrity::SERVER;
+use reeve_domain::machine::frozen_text::DAMAGED_PAGES;
 
 use crate::handle::Host;
 
 /// The most relations that a description of damage names.
 const NAMES_MAX: usize = 3;
-const ON_DISK: &str = "has damaged or missing pages";
 
 /// What a check found. It names relations and files, and never holds PostgreSQL's messages, which may quote a row.
 #[derive(Debug, Default)]
@@ -119,12 +119,12 @@ impl Outcome {
     /// Whether a description is complete and names only damaged pages or missing files,
     /// which a standby can also detect.
     pub fn is_only_on_disk(damage: &str) -> bool {
-        damage.split("; ").all(|part| part.ends_with(ON_DISK))
+        damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }
 
     /// A description of the damage, if there is any. Tables come first, because only indexes can be rebuilt.
     pub fn damage(&self) -> Option<String> {
-        let on_disk = self.on_disk.iter().map(|name| (name, ON_DISK));
+        let on_disk = self.on_disk.iter().map(|name| (name, DAMAGED_PAGES));
         let inconsistent = self.inconsistent.iter().map(|name| (name, "fails amcheck"));
         let mut all: Vec<_> = on_disk.chain(inconsistent).collect();
         all.sort_by_key(|(name, _)| name.starts_with("index "));

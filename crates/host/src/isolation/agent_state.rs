@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use reeve_database::isolation::{CheckTarget, found};
 use reeve_domain::TenantId;
-use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
+use reeve_domain::machine::frozen_text::ORPHANED;
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 
 use crate::handle::Host;
 
@@ -19,7 +20,7 @@ pub(super) fn check(host: &Host, target: CheckTarget<'_>) -> Vec<ObservedFinding
     let with_login = logins.keys().filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
     let kept: BTreeSet<TenantId> = host.hba().allowlists().into_keys().chain(with_login).collect();
     let strange = kept.difference(known).map(|tenant| {
-        let subject = format!("{NOBODYS}HBA rules or login of {tenant}, in the agent's own files");
+        let subject = format!("{ORPHANED}HBA rules or login of {tenant}, in the agent's own files");
         found(Rule::Unknown, Some(tenant.clone()), subject, "")
     });
     strange.collect()

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use reeve_domain::Command;
 use reeve_domain::access::role::Action;
-use reeve_domain::cluster::keys::{Keys, NodeReport, Order, Ring, needs};
+use reeve_domain::cluster::keys::{Keys, NodeReport, Order, Ring};
+use reeve_domain::machine::frozen_text::STILL_NEEDED;
 use reeve_storage::files;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -156,7 +157,7 @@ impl Follower {
                 // Never wipe a recovery key: this may be the only copy.
                 left = format!("{} holds a recovery key", path.display());
                 if path == key_path.as_path() && !self.starts_without_key_file(ring) {
-                    left = format!("{left}; {}", needs::STILL_NEEDED);
+                    left = format!("{left}; {STILL_NEEDED}");
                 }
             }
         }

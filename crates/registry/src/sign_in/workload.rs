@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use reeve_domain::access::identity::enrollment::OidcRule;
 use reeve_domain::ids::TokenId;
+use reeve_domain::machine::frozen_text::OIDC;
 use reeve_storage::http_client;
 use serde_json::Value;
 use url::Url;
@@ -29,7 +30,7 @@ pub struct Verifier {
 impl Verifier {
     /// Returns the subject of a JWT that meets this enrollment token's rule.
     pub async fn verify(&self, id: &TokenId, rule: &OidcRule, jwt: &str) -> Result<String, Error> {
-        let refused = |why: &str| Error::Refused(format!("the OIDC token {why}"));
+        let refused = |why: &str| Error::Refused(format!("the {OIDC} token {why}"));
         if jwt.is_empty() {
             return Err(refused("is missing; set REEVE_OIDC_TOKEN_FILE"));
         }

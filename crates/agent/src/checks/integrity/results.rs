@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reeve_convert::time::duration;
 use reeve_domain::group::integrity::SERVER;
+use reeve_domain::machine::frozen_text::FAILED_READ;
 use reeve_host::integrity::Outcome;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ const FIRST_CHECK_MS: u64 = 60_000;
 /// The pause after a failed check. It doubles with each further one, up to the interval.
 const RETRY_MS: u64 = 60_000;
 const OVERDUE_MIN_MS: u64 = 3_600_000;
-const FAILED_READ: &str = "PostgreSQL has read a page with a wrong checksum";
 
 /// The two workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

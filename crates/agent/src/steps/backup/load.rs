@@ -14,6 +14,7 @@ use reeve_database::backup::{bad_order, compare, contents, verify};
 use reeve_database::identifiers::tenants_own;
 use reeve_database::schema::ledger::Ledger;
 use reeve_database::schema::{audited_tables, baseline, privileges};
+use reeve_domain::machine::frozen_text::{ACCEPTED, NOT_CHECKED};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::{catalog_edits, disk};
@@ -212,7 +213,7 @@ async fn check_and_analyze(
 }
 
 fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences: &Differences) -> Proof {
-    let mut lines: Vec<String> = loaded.differences.iter().map(|one| format!("accepted: {one}")).collect();
+    let mut lines: Vec<String> = loaded.differences.iter().map(|one| format!("{ACCEPTED}{one}")).collect();
     lines.push(match indexes {
         0 => "no isolation finding".to_owned(),
         _ => format!("amcheck passed on {indexes} indexes; no isolation finding"),
@@ -224,7 +225,7 @@ fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences
     };
     if !differences.unchecked.is_empty() {
         let unchecked =
-            format!("not checked: {}", differences::list(&differences.unchecked, SUMMARY_BYTES_MAX));
+            format!("{NOT_CHECKED}{}", differences::list(&differences.unchecked, SUMMARY_BYTES_MAX));
         match differences.all() {
             [] => summary = format!("{summary}; {unchecked}"),
             _ => lines.push(unchecked),

@@ -15,6 +15,7 @@ use reeve_database::backup::dump::{self, QUOTE_ALL, dump_failed};
 use reeve_database::backup::masked::{self, Plan, is_left_out};
 use reeve_database::backup::{bad_order, dump_session};
 use reeve_database::mask::draft;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::MaskedExport;
 use tokio::io::AsyncReadExt;
@@ -95,7 +96,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
 
 /// A proof line for unchecked constraints. The CLI recognizes it by its first two words.
 fn not_checked(column: &str) -> String {
-    format!("not checked: the constraints on {}", column.replace(char::is_control, "?"))
+    format!("{NOT_CHECKED}the constraints on {}", column.replace(char::is_control, "?"))
 }
 
 async fn send_block(

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
+use reeve_domain::machine::frozen_text::OIDC;
 use reeve_pki::Kind;
 use serde::Serialize;
 
@@ -133,7 +134,7 @@ async fn enroll_into(
     let oidc_token = oidc_file.map_or(Ok(String::new()), files::read_text)?;
     refuse_foreign_certificates(dir, token)?;
     let enrolled = join::enroll_with_oidc(nodes, token, &oidc_token, &request(dir)?).await;
-    let enrolled = enrolled.map_err(|error| match error.to_string().contains("OIDC") {
+    let enrolled = enrolled.map_err(|error| match error.to_string().contains(OIDC) {
         true => Failure::from(error)
             .fix("compare the JWT with what `reeve enrollment-token ls -o yaml` shows to an admin"),
         false => error.into(),

@@ -37,7 +37,8 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
     // A failure that says what was not done keeps saying so.
-    match failure.what.starts_with("no registry node") {
+    let without_context = Failure::from(tonic::Status::unavailable(""));
+    match failure.what == without_context.what {
         true => explained,
         false => explained.doing(failure.what),
     }

@@ -1,6 +1,7 @@
 //! `reeve group pause`, `resume`, `durability`, `remove-member` and `reinit`: changes a group's standbys and failover settings.
 
 use reeve_domain::group::external::features::Feature;
+use reeve_domain::machine::frozen_text::{HAS_NO_STANDBY, IS_DAMAGED};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -184,7 +185,7 @@ impl Change<'_> {
 fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure {
     let fix = match (failure.reason, failure.field.as_deref()) {
         (Some(ErrorReason::Fenced), _) => format!("wait until `reeve group get {group}` shows a primary"),
-        (Some(ErrorReason::BadField), Some("accept_data_loss")) if failure.what.contains("is damaged") => {
+        (Some(ErrorReason::BadField), Some("accept_data_loss")) if failure.what.contains(IS_DAMAGED) => {
             format!(
                 "see `reeve integrity status --group {group}`, or repeat this command with --accept-data-loss"
             )
@@ -197,7 +198,7 @@ fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure 
         (Some(ErrorReason::BadField), Some("accept_data_loss")) => {
             format!("run `reeve group switchover {group}`, or repeat this command with --accept-data-loss")
         }
-        (Some(ErrorReason::BadField), Some("group")) if failure.what.contains("has no standby") => {
+        (Some(ErrorReason::BadField), Some("group")) if failure.what.contains(HAS_NO_STANDBY) => {
             format!(
                 "add one with `reeve cluster join-token --role agent --name NAME --region REGION --group {group}`"
             )

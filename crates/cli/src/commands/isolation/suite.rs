@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args as ClapArgs;
-use reeve_domain::tenant::isolation::ESCAPES_NOT_CHECKED;
+use reeve_domain::machine::frozen_text::{ESCAPES_NOT_CHECKED, NOT_CHECKED};
 use serde::Serialize;
 
 use super::views::{Report, Scan};
@@ -102,7 +102,7 @@ fn instances(report: &Report) -> Vec<Case> {
             true => Verdict::Passed,
             false => Verdict::Unproved("no isolation check has completed in the last 3 min".to_owned()),
         },
-        seen: (one.not_checked.iter()).map(|rule| format!("not checked: {rule}")).collect(),
+        seen: (one.not_checked.iter()).map(|rule| format!("{NOT_CHECKED}{rule}")).collect(),
     };
     report.audited.iter().map(case).collect()
 }
@@ -174,7 +174,7 @@ impl Cases {
             suite.cases.iter().map(|case| {
                 let (verdict, why) = match &case.verdict {
                     Verdict::Passed => {
-                        let skipped = case.seen.iter().filter(|line| line.starts_with("not checked: "));
+                        let skipped = case.seen.iter().filter(|line| line.starts_with(NOT_CHECKED));
                         ("passed", skipped.cloned().collect::<Vec<_>>().join("; "))
                     }
                     Verdict::Failed(why) => ("failed", why.clone()),

@@ -1,6 +1,7 @@
 //! Output for isolation findings, scans, and the time of each instance's last isolation check.
 
 use reeve_client::v1;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_domain::tenant::isolation::Rule;
 use serde::Serialize;
 
@@ -202,7 +203,7 @@ impl From<v1::Operation> for Scan {
 impl Scan {
     /// Counts the checks that passed, and names what was not checked.
     fn summary(&self) -> String {
-        let skipped = self.proof.iter().filter_map(|line| line.strip_prefix("not checked: "));
+        let skipped = self.proof.iter().filter_map(|line| line.strip_prefix(NOT_CHECKED));
         let skipped: Vec<&str> = skipped.filter_map(|what| what.split(": ").next()).collect();
         let passed = self.proof.len() - skipped.len();
         match skipped.is_empty() {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use serde::Serialize;
 
 use crate::commands::tenant::export;
@@ -14,9 +15,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show};
 use crate::session::Session;
 use crate::transfer;
-
-/// Starts a line in which the agent names a column that only a load can check.
-const NOT_CHECKED: &str = "not checked: ";
 
 #[derive(Debug, Args)]
 pub struct Mask {

@@ -1,6 +1,7 @@
 //! The printable form of a rebalance: its plan, and what happened to each move.
 
 use reeve_client::v1;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
@@ -118,7 +119,7 @@ impl Plan {
     /// Fails if missing figures left nothing to compare, or if the plan still has moves that would fail.
     pub fn verdict(&self) -> Result<(), Failure> {
         let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
-        let not_checked = reasons.filter(|why| why.starts_with("not checked")).count();
+        let not_checked = reasons.filter(|why| why.starts_with(NOT_CHECKED)).count();
         if self.compared() < 2 && self.compared() + not_checked >= 2 {
             let why = format!("{not_checked} of {} groups have no recent figures", self.groups.len());
             return Err(Failure::new(Exit::Unavailable, "no groups could be compared", why)

@@ -107,7 +107,7 @@ async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) ->
     let ended = crate::wait::quietly(session, operation).await?;
     let proof = ended.steps.iter().flat_map(|step| &step.proof).map(String::as_str);
     let (warnings, others): (Vec<&str>, Vec<&str>) =
-        proof.partition(|line| line.starts_with(reeve_domain::machine::operation::WARNING));
+        proof.partition(|line| line.starts_with(reeve_domain::machine::frozen_text::WARNING));
     for warning in warnings {
         session.complain(warning);
     }

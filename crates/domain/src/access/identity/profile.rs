@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::version;
+use crate::machine::frozen_text::ASK_ANOTHER_PERSON;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -99,11 +100,11 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     let mut inviters = super::creators(state, approver).into_iter();
     let why = if is_same_person(state, approver, person) {
         format!(
-            "{} has had your e-mail address, so this is your own request; ask another person",
+            "{} has had your e-mail address, so this is your own request{ASK_ANOTHER_PERSON}",
             short_id(person)
         )
     } else if inviters.any(|inviter| is_same_person(state, inviter, requester)) {
-        "another identity of the requester enrolled yours; ask another person".to_owned()
+        format!("another identity of the requester enrolled yours{ASK_ANOTHER_PERSON}")
     } else if let Some(id) = unknown.filter(|_| may_be_one).map(short_id) {
         format!(
             "{id} has no e-mail address, so you and the requester may be one person; a third admin can run \

@@ -16,6 +16,7 @@ use crate::cluster::version;
 use crate::digest::Hash;
 use crate::ids::{ApprovalId, Stamp, TenantId};
 use crate::machine::command::Command;
+use crate::machine::frozen_text::ASK_ANOTHER_PERSON;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -230,7 +231,7 @@ fn check_second_person(state: &State, approver: &str, requester: &str) -> Result
     } else {
         return Ok(());
     };
-    Err(Refusal::Forbidden(format!("{why}; ask another person")))
+    Err(Refusal::Forbidden(format!("{why}{ASK_ANOTHER_PERSON}")))
 }
 
 /// Refuses unless the actor may use this approval now.

@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, next_rotation, nodes_behind, store_workers};
 use crate::ids::{NodeId, Stamp};
+use crate::machine::frozen_text::STILL_NEEDED;
 use crate::machine::state::State;
-
-/// The suffix of a node's report about a key file that must not be removed yet.
-pub const STILL_NEEDED: &str =
-    "the node cannot start without it, so keep it until you have changed the provider";
 
 /// The keys of the ring, oldest first. Before the first change there is one.
 pub fn keys(state: &State) -> Vec<KeyInfo> {

@@ -5,6 +5,7 @@ use crate::group::Group;
 use crate::group::replication::commands::Action;
 use crate::group::replication::{Observation, Role};
 use crate::ids::TenantId;
+use crate::machine::frozen_text::IS_DAMAGED;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
@@ -69,7 +70,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
         Action::Reinit(name) if group.has_member(name) => {
             let database = only_on(state, primary, name).next()?;
             Some(format!(
-                "{database} is damaged on the primary {primary}, and a clone would replace the healthy copy on {name}"
+                "{database} {IS_DAMAGED} on the primary {primary}, and a clone would replace the healthy copy on {name}"
             ))
         }
         Action::RemoveMember(name) if group.has_member(name) => {
@@ -82,7 +83,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
             };
             let database = only_on(state, primary, name).find(|database| !is_elsewhere(database))?;
             Some(format!(
-                "{database} is damaged on the primary {primary}, and {name} may have the only healthy copy"
+                "{database} {IS_DAMAGED} on the primary {primary}, and {name} may have the only healthy copy"
             ))
         }
         // A damaged primary is better than none.
@@ -90,7 +91,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
             let candidates = standbys().filter(|name| target.as_ref().is_none_or(|target| target == *name));
             let faults = candidates.map(|name| Some((name, standby_fault(state, group, name)?)));
             let (name, database) = *faults.collect::<Option<Vec<_>>>()?.first()?;
-            Some(format!("{database} is damaged on {name}, and not on the primary {primary}"))
+            Some(format!("{database} {IS_DAMAGED} on {name}, and not on the primary {primary}"))
         }
         _ => None,
     }

@@ -13,6 +13,7 @@ use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2};
 use crate::group::{Group, Member};
 use crate::ids::{Revision, Stamp};
 use crate::machine::command::{Description, Effect, on_fleet};
+use crate::machine::frozen_text::{ACCEPTING_DATA_LOSS, HAS_NO_STANDBY};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -62,12 +63,9 @@ pub enum Action {
 }
 
 impl Manage {
-    /// The leader begins the reason with this when only `accept_data_loss` let the order through.
-    pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
-
     /// Whether committed writes may be lost because of it.
     pub fn accepts_data_loss(&self) -> bool {
-        self.reason.starts_with(Manage::ACCEPTING_DATA_LOSS)
+        self.reason.starts_with(ACCEPTING_DATA_LOSS)
             || matches!(
                 self.action,
                 Action::Failover { accept_data_loss: true, .. }
@@ -237,7 +235,7 @@ impl Replication {
         match target {
             Some(target) => self.check_target(group, target)?,
             None if !self.has_local_standby(&group.primary) => {
-                let why = format!("group {} has no standby in {}; name a member", group.name, group.region);
+                let why = format!("group {} {HAS_NO_STANDBY} in {}; name a member", group.name, group.region);
                 return Err(Refusal::field("to", why));
             }
             None => {}

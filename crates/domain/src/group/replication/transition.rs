@@ -10,6 +10,7 @@ use super::{
 use crate::group::Group;
 use crate::group::external::handover;
 use crate::ids::{Epoch, Revision, Stamp};
+use crate::machine::frozen_text::HAS_NO_STANDBY;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -136,7 +137,7 @@ pub(super) fn edit(
 ) -> Result<Change, Refusal> {
     let group_before = state.group(name)?;
     let Some(before) = state.replication.get(name) else {
-        return Err(Refusal::field("group", format!("group {name} has no standby")));
+        return Err(Refusal::field("group", format!("group {name} {HAS_NO_STANDBY}")));
     };
     let (mut group, mut replication) = (group_before.clone(), before.clone());
     let revision = state.revision.next();

@@ -30,8 +30,7 @@ pub(crate) use queue::{
     IMPOSSIBLE, Load, end_restored, enter, hurry, is_begun, is_free, queued_of, waits_for_tenant,
 };
 pub use report::{
-    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, WARNING, cancel, is_counted, report,
-    retry, timeout,
+    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, is_counted, report, retry, timeout,
 };
 pub(crate) use report::{abandon, advance, clip, end, preempt, store};
 pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, OperationId, Stamp};
+use crate::machine::frozen_text::WARNING;
 use crate::machine::operation::task::{self, Next};
 use crate::machine::operation::{
     Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepResult, StepState, Wait, executor,
@@ -55,8 +56,6 @@ const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 /// Lines of proof kept of one step, and their length.
 pub const PROOF_LINES_MAX: usize = 64;
-/// Begins a line of proof that the user must see, although the step has succeeded.
-pub const WARNING: &str = "warning: ";
 /// The reason of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
 /// The reason of a background operation that gave way to another one.

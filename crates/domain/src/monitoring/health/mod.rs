@@ -272,19 +272,19 @@ fn isolated(
         let message = "no recent isolation check of its database";
         return tell(Grade::Unknown, message.to_owned());
     };
-    let mut message = format!(
-        "no findings: server checked {} ago, database checked {} ago",
-        ago(now, round),
-        ago(now, inside)
-    );
     let of_server = state.findings.values().filter(|finding| {
         finding.is_open() && finding.rule.is_of_external_servers() && finding.group == tenant.placement.group
     });
     let of_server: std::collections::BTreeSet<&str> = of_server.map(|finding| finding.rule.code()).collect();
-    if !of_server.is_empty() {
-        let codes = Vec::from_iter(of_server).join(" and ");
-        message = message.replacen("no findings", &format!("no findings but the server's {codes}"), 1);
-    }
+    let except = match of_server.is_empty() {
+        true => String::new(),
+        false => format!(" but the server's {}", Vec::from_iter(of_server).join(" and ")),
+    };
+    let mut message = format!(
+        "no findings{except}: server checked {} ago, database checked {} ago",
+        ago(now, round),
+        ago(now, inside)
+    );
     let skipped = isolation::not_checked(state, &tenant.placement.group);
     if !skipped.is_empty() {
         let codes: Vec<&str> = skipped.iter().map(|one| one.rule.code()).collect();

@@ -6,6 +6,7 @@ use crate::group::usage::Reports;
 use crate::group::usage::average::Averages;
 use crate::group::usage::disk::{Disk, Purpose};
 use crate::ids::Stamp;
+use crate::machine::frozen_text::NOT_CHECKED;
 use crate::machine::operation::Task;
 use crate::machine::state::State;
 use crate::relocation::evacuation;
@@ -44,7 +45,7 @@ pub(super) fn of<'a>(
     if let Some(why) = exclusion(state, group) {
         return Err(why.to_owned());
     }
-    let no_figures = |member| format!("not checked: agent {member} has sent no recent figures");
+    let no_figures = |member| format!("{NOT_CHECKED}agent {member} has sent no recent figures");
     let mut disks: Vec<&Disk> = Vec::new();
     for member in group.servers(state).map(|member| &member.name) {
         let report = measured.reports.of(member, measured.now);
@@ -52,7 +53,7 @@ pub(super) fn of<'a>(
         let report = report.ok_or_else(|| no_figures(member))?;
         let data = report.disks.iter().find(|disk| disk.purpose == Purpose::Data);
         if data.is_some_and(|disk| disk.size_bytes == 0) {
-            return Err(format!("not checked: agent {member} cannot read its data disk"));
+            return Err(format!("{NOT_CHECKED}agent {member} cannot read its data disk"));
         }
         disks.extend(data);
     }
@@ -71,7 +72,7 @@ pub(super) fn of<'a>(
     for tenant in staying.chain(arriving) {
         let usage = usage_of(tenant, measured);
         let usage =
-            usage.ok_or_else(|| format!("not checked: the size of tenant {} is not known", tenant.slug))?;
+            usage.ok_or_else(|| format!("{NOT_CHECKED}the size of tenant {} is not known", tenant.slug))?;
         if tenant.placement.group != *name {
             (arriving_bytes, databases) = (arriving_bytes.saturating_add(usage.bytes), databases + 1);
         }

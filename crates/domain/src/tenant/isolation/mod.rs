@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 pub use coverage::{CheckCoverage, inside};
 pub use not_checked::{NotChecked, SEES_TLS, not_checked, not_checked_with};
 pub use report::{ReportFindings, delta, report};
-pub use rule::{NOBODYS, Rule, Severity};
+pub use rule::{Rule, Severity};
 pub use scan::{Scan, scan};
 
 use crate::digest;
 use crate::ids::{FindingId, Revision, Stamp, TenantId};
+use crate::machine::frozen_text::MORE_FINDINGS;
 use crate::machine::state::State;
 use crate::values::Name;
 
@@ -59,10 +60,6 @@ pub struct ObservedFinding {
     pub detail: String,
 }
 
-/// How the subject begins of what stands for more findings of its rule about its tenant than are told.
-const MORE: &str = "and more of them";
-/// How a scan's proof says that the tenant could not connect, so that its statements were not tried.
-pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
 /// Findings of one instance that may be open at once; an agent tells the worst of them first.
 pub const OPEN_MAX: usize = 500;
 /// Closed findings that stay in State; the audit log keeps all.
@@ -88,7 +85,7 @@ impl ObservedFinding {
         let of = tenant.as_ref().map(|tenant| format!(", of {tenant}"));
         ObservedFinding {
             rule,
-            subject: format!("{MORE}{}", of.unwrap_or_default()),
+            subject: format!("{MORE_FINDINGS}{}", of.unwrap_or_default()),
             tenant,
             detail: String::new(),
         }
@@ -96,7 +93,7 @@ impl ObservedFinding {
 
     /// Whether it says that not all is told of what a rule finds about a tenant: what is missing there may be there still.
     pub fn hides(&self, rule: Rule, tenant: Option<&TenantId>) -> bool {
-        self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE)
+        self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE_FINDINGS)
     }
 
     /// Whether it keeps a tenant of this instance from being let in: its own wall is broken, or one that is everybody's.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CLOSED_MAX, CheckCoverage, DETAIL_BYTES_MAX, Finding, NOBODYS, OPEN_MAX, ObservedFinding, Rule,
-    SUBJECT_BYTES_MAX,
+    CLOSED_MAX, CheckCoverage, DETAIL_BYTES_MAX, Finding, OPEN_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX,
 };
 use crate::ids::{FindingId, Stamp};
 use crate::machine::audit_summary;
+use crate::machine::frozen_text::ORPHANED;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
@@ -159,7 +159,7 @@ fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Fi
 fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let known = found.tenant.as_ref().and_then(|id| state.tenants.get(id));
     found.rule == Rule::Unknown
-        && found.subject.starts_with(NOBODYS)
+        && found.subject.starts_with(ORPHANED)
         && known.is_some_and(|tenant| {
             let group = state.groups.get(&tenant.placement.group);
             group.is_some_and(|group| group.members.iter().any(|member| &member.name == agent))
@@ -172,7 +172,7 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
 /// Whether it names a replaced database that the registry still keeps on the agent's group. The copy that a move left
 /// there outlasts its tenant's deletion, and the agent cannot tell it from an orphan.
 fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
-    let name = found.subject.strip_prefix(NOBODYS);
+    let name = found.subject.strip_prefix(ORPHANED);
     let name = name.and_then(|object| object.strip_prefix("database "));
     let catalog = found.tenant.as_ref().and_then(|id| state.backups.get(id));
     let here = state.group_of_agent(agent).map(|group| &group.name);

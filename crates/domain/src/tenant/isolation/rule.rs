@@ -4,9 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How the subject of an unknown role or database begins, when nobody is known whose it could be.
-pub const NOBODYS: &str = "nobody's ";
-
 /// One thing that an audit or a probe looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Rule {

@@ -4,9 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Job, Outcome, Run, TenantResult, clip, command, edit};
 use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
+use crate::machine::frozen_text::WARNING;
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{
-    CANCELLED, Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status, WARNING,
+    CANCELLED, Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status,
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};

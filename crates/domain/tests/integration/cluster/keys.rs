@@ -11,6 +11,7 @@ use reeve_domain::cluster::keys::{
     Ring, envelopes, needs,
 };
 use reeve_domain::group::ReportMember;
+use reeve_domain::machine::frozen_text::STILL_NEEDED;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::{Command, NodeId, Refusal, Stamp, State, TenantId, apply};
 
@@ -417,7 +418,7 @@ fn a_key_file_that_a_node_needs_is_not_listed_for_removal() {
     let mut state = TestCluster::hospital().state;
     let node = *state.nodes.keys().next().unwrap();
     let spare = "root.key holds a recovery key".to_owned();
-    let needed = format!("{spare}; {}", needs::STILL_NEEDED);
+    let needed = format!("{spare}; {STILL_NEEDED}");
     for (key_file, expected) in [(spare, (1, 0)), (needed, (0, 1))] {
         let report = NodeReport { key_file, ..NodeReport::default() };
         state.keys.nodes.insert(node, report);

@@ -2,11 +2,12 @@
 
 use reeve_domain::backup;
 use reeve_domain::group::admission::{self, VersionCache};
+use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::monitoring::health;
 use reeve_domain::monitoring::history::marks;
 use reeve_domain::relocation::move_tenant;
-use reeve_domain::tenant::isolation::{NOBODYS, ObservedFinding, Rule};
+use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use crate::backup::fixture::{HOUR, assert_refused, tenant};
@@ -51,7 +52,7 @@ fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
         let found = ObservedFinding {
             rule: Rule::Unknown,
             tenant: Some(tenant(1)),
-            subject: format!("{NOBODYS}database {database}"),
+            subject: format!("{ORPHANED}database {database}"),
             detail: String::new(),
         };
         reeve_domain::tenant::isolation::delta(&world.state, &name(agent), vec![found], &Default::default())

@@ -1,8 +1,9 @@
 //! Findings open and close with agents' reports, keep their ids and block tenants; scans are read-only.
 
+use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Outcome, SchedulingOptions, Status};
 use reeve_domain::tenant::isolation::{
-    self, CLOSED_MAX, NOBODYS, OPEN_MAX, ObservedFinding, ReportFindings, Rule, Scan, Severity,
+    self, CLOSED_MAX, OPEN_MAX, ObservedFinding, ReportFindings, Rule, Scan, Severity,
 };
 use reeve_domain::tenant::{self, resolve};
 use reeve_domain::values::Slug;
@@ -146,7 +147,8 @@ fn an_instance_wide_finding_blocks_tenants_only_if_it_is_critical() {
 #[test]
 fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     let mut world = two();
-    let unknown = |serial: u64| found(Rule::Unknown, Some(serial), &format!("{NOBODYS}role t_{serial:012x}"));
+    let unknown =
+        |serial: u64| found(Rule::Unknown, Some(serial), &format!("{ORPHANED}role t_{serial:012x}"));
     assert_eq!(world.find("vn-1", vec![unknown(1), unknown(2)]), None);
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();

@@ -234,7 +234,6 @@ impl AuditHandler {
             for (_, id) in deleted.into_iter().rev() {
                 let first = archive.records(id.as_str(), 1, 1)?.pop();
                 let first = first.and_then(|record| audit::decode(&record.canonical).ok());
-                // The reason starts with the slug. Operations that the same change started follow it, after a ';'.
                 if first.is_some_and(|first| {
                     first.action == "tenant.create" && detail::origin(&first).as_ref() == Some(&wanted)
                 }) {

@@ -10,6 +10,7 @@ use reeve_domain::group::integrity::guard;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
 use reeve_domain::stream::cdc::readiness;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, backup};
@@ -178,7 +179,7 @@ pub(crate) async fn manage(
             let (action, may_lose) = reviewed.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             if may_lose || replaces_healthy {
                 let separator = if reason.is_empty() { "" } else { "; " };
-                reason = format!("{}{separator}{reason}", Manage::ACCEPTING_DATA_LOSS);
+                reason = format!("{ACCEPTING_DATA_LOSS}{separator}{reason}");
             }
             action
         }

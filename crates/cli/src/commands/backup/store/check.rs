@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reeve_client::v1::member_store_check::State;
 use reeve_client::v1::{self, ErrorReason};
+use reeve_domain::machine::frozen_text::CANNOT_ARCHIVE_WAL;
 use serde::Serialize;
 
 use crate::commands::backup::views;
@@ -97,7 +98,7 @@ fn conclude(members: Vec<v1::MemberStoreCheck>) -> Result<Vec<MemberCheck>, Fail
             let names: Vec<_> = others.iter().map(|other| other.member.as_str()).collect();
             why = format!("{why}; it also failed on {}", names.join(", "));
         }
-        let fix = match first.detail.starts_with("cannot archive WAL") {
+        let fix = match first.detail.starts_with(CANNOT_ARCHIVE_WAL) {
             true => {
                 "correct that, or do without point-in-time recovery with --pitr-days 0; nothing was changed"
             }

@@ -2,12 +2,11 @@
 
 use reeve_convert as convert;
 use reeve_domain::State;
+use reeve_domain::machine::frozen_text::ACCEPTED;
 use reeve_domain::relocation::evacuation::{Evacuation, Progress};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 
-/// The prefix of each line in a load's proof that names an accepted difference.
-const ACCEPTED: &str = "accepted: ";
 /// Limits each tenant's list of differences, because a report has up to 2,000 tenants.
 const LISTED_BYTES_MAX: usize = 1_200;
 

@@ -10,6 +10,7 @@ use reeve_domain::backup::restore::Purpose;
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::{Member, usage};
 use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::machine::frozen_text;
 use reeve_domain::machine::operation::{Goal, StepAssignee, Task};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId};
@@ -147,8 +148,7 @@ pub(super) async fn cancel(
         ..Default::default()
     };
     let answer = ask(ctx, call, member, question).await;
-    // Every refusal of an agent names the session. After any other error, the signal may have been sent.
-    let is_refusal = answer.error.contains(&format!("session {}", wire.pid)) || answer.error == TOO_OLD;
+    let is_refusal = answer.error.contains(&frozen_text::session(wire.pid)) || answer.error == TOO_OLD;
     if !answer.error.is_empty() && !is_refusal {
         let why = format!(
             "{name}: {}, so it is not known whether session {} was signalled",

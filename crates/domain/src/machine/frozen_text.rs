@@ -1,0 +1,84 @@
+//! Text that serves as a code, because released versions store it or send it to each other in place of a field.
+//!
+//! Writers and readers both use these constants. Never change a value: the text around it may be reworded, but stored
+//! data and programs of other releases still have this one. For a new decision, add a field instead.
+
+// Lines of a step's proof.
+
+/// Begins a line that the user must see, although the step has succeeded.
+pub const WARNING: &str = "warning: ";
+/// Begins a line about a check that was skipped. It also begins the reason why a rebalance lacks a group's figures.
+pub const NOT_CHECKED: &str = "not checked: ";
+/// Begins a line about a difference that a restore was allowed to accept.
+pub const ACCEPTED: &str = "accepted: ";
+/// Begins a scan's line if the tenant could not connect, so that its statements were not tried.
+pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
+
+// Subjects of findings. A finding's id is a hash of its subject.
+
+/// Begins the subject of a role or a database that belongs to no known tenant.
+pub const ORPHANED: &str = "nobody's ";
+/// Begins the subject that stands for the findings of a rule that did not fit into a report.
+pub const MORE_FINDINGS: &str = "and more of them";
+
+// Commands and reports.
+
+/// Begins the reason of a replication command that only `accept_data_loss` let through.
+pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
+/// Ends a node's report of a key file that must not be removed yet.
+pub const STILL_NEEDED: &str =
+    "the node cannot start without it, so keep it until you have changed the provider";
+/// Follows a relation's name in a report of damage that can be found without `amcheck`.
+pub const DAMAGED_PAGES: &str = "has damaged or missing pages";
+/// The report of damage that PostgreSQL found while it served a query.
+pub const FAILED_READ: &str = "PostgreSQL has read a page with a wrong checksum";
+
+/// Part of every error with which an agent declines to signal a session. After any other error, it may have done so.
+pub fn session(pid: u32) -> String {
+    format!("session {pid}")
+}
+
+// Errors that share their reason with others. The CLI chooses its advice by these parts.
+
+/// Ends the refusal of an approver.
+pub const ASK_ANOTHER_PERSON: &str = "; ask another person";
+/// Part of the refusal to give up the only healthy copy of a database.
+pub const IS_DAMAGED: &str = "is damaged";
+/// Part of the refusal of a command that needs a standby.
+pub const HAS_NO_STANDBY: &str = "has no standby";
+/// Begins the error of a store's test that failed only for WAL.
+pub const CANNOT_ARCHIVE_WAL: &str = "cannot archive WAL";
+/// Part of the refusal of a workload's OIDC token.
+pub const OIDC: &str = "OIDC";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_text_is_what_release_0_3_writes() {
+        for (text, released) in [
+            (WARNING, "warning: "),
+            (NOT_CHECKED, "not checked: "),
+            (ACCEPTED, "accepted: "),
+            (ESCAPES_NOT_CHECKED, "not checked: escapes from its database"),
+            (ORPHANED, "nobody's "),
+            (MORE_FINDINGS, "and more of them"),
+            (ACCEPTING_DATA_LOSS, "accepting data loss"),
+            (
+                STILL_NEEDED,
+                "the node cannot start without it, so keep it until you have changed the provider",
+            ),
+            (DAMAGED_PAGES, "has damaged or missing pages"),
+            (FAILED_READ, "PostgreSQL has read a page with a wrong checksum"),
+            (session(7).as_str(), "session 7"),
+            (ASK_ANOTHER_PERSON, "; ask another person"),
+            (IS_DAMAGED, "is damaged"),
+            (HAS_NO_STANDBY, "has no standby"),
+            (CANNOT_ARCHIVE_WAL, "cannot archive WAL"),
+            (OIDC, "OIDC"),
+        ] {
+            assert_eq!(text, released);
+        }
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 32] = [
+const CRATES: [(&str, &str); 33] = [
     ("crates/types", ""),
     ("crates/domain", "types"),
     ("crates/codec", "domain"),
@@ -30,11 +30,12 @@ const CRATES: [(&str, &str); 32] = [
     ("crates/host", "domain pki storage proto convert client database"),
     ("crates/agent", "domain keys pki storage proto convert config client schema database host"),
     ("crates/import", "domain client schema database"),
+    ("crates/restore", "storage"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto convert client bootstrap"),
     (
         "crates/cli",
-        "domain keys pki storage proto convert audit client schema database import bootstrap load local",
+        "domain keys pki storage proto convert audit client schema database import restore bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     ("crates/bench", "domain pki storage client load local consensus registry"),

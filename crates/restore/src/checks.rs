@@ -10,18 +10,18 @@ use reeve_storage::backup::wal::{SEGMENT_BYTES, Segment};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection, PgConnection};
 
-use super::{Target, failed};
-use crate::failure::Failure;
+use crate::error::{Error, failed};
+use crate::target::Target;
 
 const UNLOGGED: &str = "SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\" \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relpersistence = 'u' AND c.relkind = 'r' ORDER BY 1";
 
 /// A warning for each database that has unlogged tables.
-pub(super) async fn unlogged_tables(
+pub(crate) async fn unlogged_tables(
     server: &PgConnectOptions,
     databases: &[String],
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     for database in databases {
         let options = server.clone().database(database);
@@ -46,13 +46,13 @@ pub(super) async fn unlogged_tables(
 }
 
 /// Reads the WAL around `stop_lsn` into a check. `files` is the output of `pgbackrest repo-ls`.
-pub(super) async fn read_wal(
+pub(crate) async fn read_wal(
     target: &Target,
     files: &str,
     bin_dir: &Path,
     stop_lsn: u64,
     check: &mut Check,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let folder = target.folder.display();
     for name in segments_from(files, stop_lsn) {
         if !check.wants_segment() {

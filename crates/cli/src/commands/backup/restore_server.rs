@@ -1,0 +1,278 @@
+//! `reeve backup restore-server`: restores a group's whole server into a folder, with only the store and the root key.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use reeve_domain::backup::wal_archive::wal_key_of;
+use reeve_domain::cluster::keys::Ring;
+use reeve_restore::{Request, SUPERUSER, Step, Target};
+use reeve_storage::backup::pgbackrest::ROOT;
+use reeve_storage::backup::pgbackrest::config::{self, Bucket, Credentials};
+use reeve_storage::store::Location;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::{extract, store};
+use crate::args::timestamp::TimeArg;
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show, col, lines, table};
+use crate::session::Session;
+
+const NOT_RESTORED: &str = "the server was not restored";
+
+/// Restore a group's whole PostgreSQL server from its WAL archive into a folder; needs no registry
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, it lists the WAL archives in the store. It needs pgBackRest and the archive's major version of PostgreSQL on this machine. The folder holds every tenant's data and is NOT encrypted. The store is only read."
+)]
+pub struct RestoreServer {
+    /// The store: a folder, or s3://bucket/prefix
+    url: String,
+    /// The group's name, or the archive's if the group has more than one
+    archive: Option<String>,
+    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
+    #[arg(long, value_name = "FILE")]
+    root_key: PathBuf,
+    /// A folder that does not exist yet
+    #[arg(long, requires = "archive", value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Restore to this time, such as '10m ago'; by default, and with `latest`, to the end of the archive
+    #[arg(long, requires = "out", value_name = "TIME")]
+    time: Option<TimeArg>,
+    /// Print pgBackRest's configuration for the archive, with its passphrase, and restore nothing
+    #[arg(long, requires = "archive", conflicts_with = "out")]
+    print_config: bool,
+    /// Where PostgreSQL's programs are; by default where Debian and Red Hat install them
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// The user that runs pgBackRest and PostgreSQL when this command runs as root
+    #[arg(long, default_value = "postgres", value_name = "USER")]
+    run_as: String,
+    #[command(flatten)]
+    bucket: store::Bucket,
+}
+
+pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
+    let root_key = crate::commands::key::load(&args.root_key)?;
+    let store = extract::open(&args.url, &args.bucket)?;
+    let mut archives = reeve_storage::backup::folders(&store, ROOT).await.map_err(extract::unreadable)?;
+    archives.sort();
+    let wanted = args.archive.as_ref().map(|name| name.trim().to_ascii_lowercase());
+    archives.retain(|name| wanted.as_ref().is_none_or(|wanted| wanted == name || wanted == group_of(name)));
+    if args.out.is_none() && !args.print_config {
+        let listed = |archive: String| Listed { group: group_of(&archive).to_owned(), archive };
+        let archives = archives.into_iter().map(listed).collect();
+        return session.print(&Listing { archives });
+    }
+    let archive = only(&archives, &wanted.unwrap_or_default())?;
+    let wal_key = wal_key_of(archive);
+    let ring = reeve_storage::backup::read_ring(&store, wal_key).await.map_err(extract::unreadable)?;
+    let ring = ring.and_then(|json| serde_json::from_slice::<Ring>(&json).ok());
+    let passphrase = root_key.wal_passphrase(wal_key, archive, ring.as_ref());
+    let passphrase =
+        passphrase.map_err(|error| Failure::error("the archive cannot be decrypted", error.to_string()))?;
+    let config = render_config(&args, archive, &passphrase)?;
+    let Some(out) = &args.out else {
+        return session.out(config.trim_end());
+    };
+    let time = args.time.as_ref().and_then(TimeArg::fixed);
+    if time.is_some_and(|time| time.to_wire().seconds > jiff::Timestamp::now().as_second()) {
+        return Err(Failure::usage(NOT_RESTORED, "--time is in the future"));
+    }
+    let target = Target::create(out, &args.run_as)?;
+    let restored = tokio::select! {
+        restored = restore(&target, &args, &config, session) => restored,
+        _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, NOT_RESTORED, "interrupted")),
+    };
+    target.clean_up(restored.is_ok());
+    session.print(&restored?)
+}
+
+/// An archive is named GROUP.SYSTEM_IDENTIFIER.EPOCH.
+fn group_of(archive: &str) -> &str {
+    archive.rsplitn(3, '.').last().unwrap_or(archive)
+}
+
+fn only<'a>(archives: &'a [String], wanted: &str) -> Result<&'a str, Failure> {
+    match archives {
+        [archive] => Ok(archive),
+        [] => Err(Failure::new(Exit::NotFound, format!("the store has no WAL archive of {wanted}"), "")
+            .fix("run this with only the store and --root-key to list its archives")),
+        several => Err(Failure::new(
+            Exit::Conflict,
+            format!("group {wanted} has more than one WAL archive"),
+            several.join(", "),
+        )
+        .fix("name one; of two that differ only in their last number, the higher is the newer")),
+    }
+}
+
+/// pgBackRest's configuration for reading an archive.
+fn render_config(
+    args: &RestoreServer,
+    archive: &str,
+    passphrase: &str,
+) -> Result<Zeroizing<String>, Failure> {
+    let location =
+        Location::parse(&store::url_of(&args.url)?).map_err(|why| Failure::usage(NOT_RESTORED, why))?;
+    let (root, bucket) = match location {
+        Location::Folder(root) => (root, None),
+        Location::Bucket { bucket, prefix } => {
+            let (options, keys) = args.bucket.to_wire()?;
+            let bucket = Bucket {
+                name: bucket,
+                endpoint: options.endpoint,
+                region: options.region,
+                virtual_hosted: options.virtual_hosted,
+                credentials: match keys {
+                    Some(keys) => Credentials::Keys(keys.access_key, keys.secret_key),
+                    None => Credentials::InstanceRole,
+                },
+                ca_file: args.bucket.ca_file.clone(),
+            };
+            (PathBuf::from(prefix), Some(bucket))
+        }
+    };
+    let settings = config::repository(&root.join(ROOT).join(archive), passphrase, bucket).map_err(failed)?;
+    let lines = config::lines(&settings).map_err(|why| Failure::usage(NOT_RESTORED, why))?;
+    let mut text = Zeroizing::new(lines);
+    text.insert_str(0, "# The stanza is named reeve.\n[global]\nlog-level-file=off\n");
+    Ok(text)
+}
+
+/// Restores into the new folder, and says how far it has come.
+async fn restore(
+    target: &Target,
+    args: &RestoreServer,
+    config: &str,
+    session: &Session,
+) -> Result<Restored, Failure> {
+    let time = args.time.as_ref().and_then(TimeArg::fixed).map(|time| time.to_wire());
+    let time = time.map(|time| jiff::Timestamp::new(time.seconds, time.nanos));
+    let request =
+        Request { config, bin_dir: args.bin_dir.as_deref(), time: time.transpose().map_err(failed)? };
+    let report = |step: Step| match step {
+        Step::ArchiveRead => {
+            if let Some(time) = &args.time {
+                session.say(&time.explain_for_archive());
+            }
+        }
+        Step::Restoring => session.say("restoring a base backup"),
+        Step::Replaying => session.say("replaying WAL"),
+        Step::RestoringAgain => {
+            session.say("the server's clock has jumped; restoring again, to a later position")
+        }
+    };
+    let server = target.restore(request, &report).await?;
+    for warning in &server.warnings {
+        session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
+    }
+    if server.is_cut_short {
+        session.complain("warning: replay ended before the archive's newest WAL segment; a segment or a timeline history file is missing or damaged");
+    }
+    let folder = target.folder().display();
+    Ok(Restored {
+        data_dir: format!("{folder}/data"),
+        socket_dir: folder.to_string(),
+        bin_dir: server.bin_dir.display().to_string(),
+        owner: if target.is_given_away() { args.run_as.clone() } else { String::new() },
+        last_commit: server.last_commit,
+        wal_missing: server.is_cut_short,
+        databases: server.databases,
+        warnings: server.warnings,
+    })
+}
+
+impl From<reeve_restore::Error> for Failure {
+    fn from(error: reeve_restore::Error) -> Failure {
+        use reeve_restore::Error;
+        let message = error.to_string();
+        match error {
+            Error::UnfitPath { bytes_max } => {
+                let why = format!(
+                    "PostgreSQL's socket goes into --out, so its path must have at most {bytes_max} bytes, and no comma or double quote"
+                );
+                Failure::usage(NOT_RESTORED, why)
+            }
+            Error::NotCreated { source, .. } => {
+                Failure::usage(message, source.to_string()).fix("name a new folder inside one that exists")
+            }
+            Error::UnfitUser(_) => Failure::usage(NOT_RESTORED, message).fix("name one with --run-as"),
+            Error::NoPgbackrest(_) => failed(message).fix("install the package pgbackrest"),
+            Error::NoPostgres(_) => Failure::usage(NOT_RESTORED, message)
+                .fix("install it, or name its programs' folder with --bin-dir"),
+            Error::Unreadable => failed(message)
+                .fix("give the root.key of the cluster that wrote it, and keep its folder's name"),
+            Error::NoBaseBackup(_) => failed(message).fix("check that PostgreSQL's user can read the store"),
+            Error::TimeNotReached => failed(message).fix(
+                "choose an earlier time, or leave out --time to see how far the archive can be replayed",
+            ),
+            Error::Failed(_) => failed(message),
+        }
+    }
+}
+
+fn failed(why: impl ToString) -> Failure {
+    Failure::error(NOT_RESTORED, why.to_string())
+}
+
+#[derive(Serialize)]
+struct Listed {
+    group: String,
+    archive: String,
+}
+
+#[derive(Serialize)]
+struct Listing {
+    archives: Vec<Listed>,
+}
+
+impl Show for Listing {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.archives)
+    }
+
+    fn page(&self) -> Page {
+        let rows = self.archives.iter().map(|one| vec![one.group.clone(), one.archive.clone()]);
+        table(["GROUP", "ARCHIVE"].map(col), rows)
+            .or("no WAL archive was found; give the URL that the store was added with")
+    }
+}
+
+#[derive(Serialize)]
+struct Restored {
+    data_dir: String,
+    socket_dir: String,
+    bin_dir: String,
+    /// Empty: the user that ran the command.
+    owner: String,
+    /// Empty if no transaction was replayed.
+    last_commit: String,
+    wal_missing: bool,
+    /// Each is named after its tenant's id.
+    databases: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Show for Restored {
+    fn page(&self) -> Page {
+        let quoted = |text: &str| shlex::try_quote(text).unwrap_or_default().into_owned();
+        let sudo = match self.owner.as_str() {
+            "" => String::new(),
+            owner => format!("sudo -u {} ", quoted(owner)),
+        };
+        let until = match self.last_commit.as_str() {
+            "" => "as of its base backup".to_owned(),
+            at => format!("up to the commit at {at}"),
+        };
+        format!(
+            "restored {} tenants' databases {until}. PostgreSQL is stopped; to read them:\n  \
+             {sudo}{}/pg_ctl -D {} start\n  {sudo}psql -h {} -U {SUPERUSER} -d postgres -c '\\l'",
+            self.databases.len(),
+            quoted(&self.bin_dir),
+            quoted(&self.data_dir),
+            quoted(&self.socket_dir),
+        )
+        .into()
+    }
+}

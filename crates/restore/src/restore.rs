@@ -1,0 +1,144 @@
+//! Restores a base backup and replays the WAL, a second time if the server's clock has jumped.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use futures::future::LocalBoxFuture;
+use reeve_storage::backup::clock::Check;
+use reeve_storage::backup::pgbackrest::info::Info;
+use reeve_storage::backup::pgbackrest::replay::Stop;
+use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, absolute};
+use reeve_storage::backup::wal::SEGMENT_BYTES;
+
+use crate::checks;
+use crate::error::{Error, failed, summary};
+use crate::target::Target;
+
+/// What to restore.
+pub struct Request<'a> {
+    /// pgBackRest's configuration for reading the archive.
+    pub config: &'a str,
+    /// Where PostgreSQL's programs are. `None`: where Debian and Red Hat install them.
+    pub bin_dir: Option<&'a Path>,
+    /// `None`: the end of the archive.
+    pub time: Option<jiff::Timestamp>,
+}
+
+/// How far a restore has come.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    /// The archive has a base backup, and this machine has its version of PostgreSQL.
+    ArchiveRead,
+    Restoring,
+    Replaying,
+    /// The server's clock has jumped, so the first replay stopped too early.
+    RestoringAgain,
+}
+
+/// A restored server. It is stopped.
+pub struct Server {
+    pub bin_dir: PathBuf,
+    /// Empty if no transaction was replayed.
+    pub last_commit: String,
+    /// Replay ended before the archive's newest segment, although no time was given.
+    pub is_cut_short: bool,
+    pub databases: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Target {
+    pub fn restore<'a>(
+        &'a self,
+        request: Request<'a>,
+        report: &'a dyn Fn(Step),
+    ) -> LocalBoxFuture<'a, Result<Server, Error>> {
+        Box::pin(self.restore_and_check(request, report))
+    }
+
+    async fn restore_and_check(&self, request: Request<'_>, report: &dyn Fn(Step)) -> Result<Server, Error> {
+        let Request { config, bin_dir, time } = request;
+        let folder = self.folder.display();
+        self.write(CONFIG_FILE, &format!("{config}lock-path={folder}\nspool-path={folder}\n"))?;
+        let info = self.pgbackrest(&["info".to_owned(), "--output=json".to_owned()]).await?;
+        let info = read_info(&info)?;
+        let bin_dir = find_programs(bin_dir, info.postgres())?;
+        report(Step::ArchiveRead);
+        let stop = time.map_or(Stop::End, Stop::Time);
+
+        let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
+        let files = self.pgbackrest(&list).await?;
+        // If the last history file is lost, a base backup of its timeline can still be restored.
+        let written = info.newest_segment().map_or(0, |segment| segment.timeline);
+        let timeline = newest_timeline(&files).filter(|timeline| *timeline >= written);
+
+        report(Step::Restoring);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut restore = pgbackrest::restore_args(&self.folder).map_err(failed)?;
+        restore.push(format!("--process-max={}", cores.min(16)));
+        if let Some((_, time)) = stop.setting() {
+            // With these, pgBackRest chooses a base backup from before that time.
+            restore.extend(["--type=time".to_owned(), format!("--target={time}")]);
+        }
+        self.pgbackrest(&restore).await?;
+
+        report(Step::Replaying);
+        let mut replayed = self.replay(&bin_dir, timeline, stop).await?;
+        if let Some(target) = time.map(jiff::Timestamp::as_microsecond) {
+            let last = replayed.last_commit.parse().ok().map(jiff::Timestamp::as_microsecond);
+            let mut check = Check::new(target, replayed.end_lsn, last);
+            if let Err(error) = checks::read_wal(self, &files, &bin_dir, replayed.end_lsn, &mut check).await {
+                check = Check::default();
+                let warning = format!("jumps of the server's clock were not checked: {error}");
+                replayed.warnings.push(warning);
+            }
+            if let Some(lsn) = check.replay_to() {
+                report(Step::RestoringAgain);
+                for name in ["data", "tablespaces"] {
+                    // If something stays, pgBackRest refuses the folder.
+                    let _ = fs::remove_dir_all(self.folder.join(name));
+                }
+                self.pgbackrest(&restore).await?;
+                replayed = self.replay(&bin_dir, timeline, Stop::Lsn(lsn)).await?;
+            }
+            replayed.warnings.extend(check.warnings());
+        }
+        let newest_start = info.newest_segment().map_or(0, |segment| segment.number * SEGMENT_BYTES);
+        Ok(Server {
+            bin_dir,
+            last_commit: replayed.last_commit,
+            is_cut_short: time.is_none() && newest_start >= replayed.end_lsn,
+            databases: replayed.databases,
+            warnings: replayed.warnings,
+        })
+    }
+}
+
+/// From the output of `pgbackrest repo-ls`. PostgreSQL's own search ends at the first number that has no history file.
+fn newest_timeline(files: &str) -> Option<u32> {
+    let names = files.lines().filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
+    names.filter_map(|name| u32::from_str_radix(name, 16).ok()).max()
+}
+
+/// Parses the output of `pgbackrest info`, and refuses an archive without a base backup.
+fn read_info(output: &str) -> Result<Info, Error> {
+    if output.contains("[FormatError]") || output.contains("[CryptoError]") {
+        return Err(Error::Unreadable);
+    }
+    let info = Info::parse(output).map_err(failed)?;
+    if info.backup.is_empty() {
+        return Err(Error::NoBaseBackup(summary(&info.status().message)));
+    }
+    Ok(info)
+}
+
+fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Error> {
+    let candidates = match given {
+        Some(folder) => vec![absolute(folder).map_err(failed)?],
+        None => vec![
+            format!("/usr/lib/postgresql/{version}/bin").into(),
+            format!("/usr/pgsql-{version}/bin").into(),
+        ],
+    };
+    let found = candidates.into_iter().find(|folder| folder.join("postgres").exists());
+    found.ok_or_else(|| Error::NoPostgres(version.to_owned()))
+}

@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::files;
 
-/// The whole file.
+/// The content of the context file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
-    /// The one that is meant when none is named.
+    /// The context to use if none is named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
     #[serde(default)]
@@ -53,14 +53,14 @@ impl Contexts {
         Ok(contexts)
     }
 
-    /// Writes the file, for its owner alone.
+    /// Writes the file, readable only by its owner.
     pub fn save(&self, path: &Path) -> Result<()> {
         let text = toml::to_string_pretty(self)?;
         files::write_secret(path, &text).with_context(|| format!("writing {}", path.display()))
     }
 }
 
-/// Where the file is: `$REEVE_CONFIG`, or below the home folder.
+/// The file's path: `$REEVE_CONFIG`, or a default in the home folder.
 pub fn path() -> Result<PathBuf> {
     let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     if let Some(path) = set("REEVE_CONFIG") {
@@ -73,7 +73,7 @@ pub fn path() -> Result<PathBuf> {
 }
 
 impl Context {
-    /// With absolute paths, so that it works from any folder.
+    /// Makes the paths absolute, so that the context works from any folder.
     pub fn new(nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<Context> {
         Ok(Context {
             nodes: nodes.to_vec(),
@@ -96,7 +96,7 @@ fn add(path: &Path, name: &str, context: Context) -> Result<()> {
     contexts.save(path)
 }
 
-/// Forgets a context whose cluster is gone, and puts back what it took the place of.
+/// Removes a context whose cluster is gone, and restores from `before` the context that it replaced.
 pub fn forget(name: &str, before: Contexts) -> Result<()> {
     forget_in(&path()?, name, before)
 }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_others_stay() {
+    fn a_written_context_is_read_back_and_others_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("reeve/config.toml");
         assert_eq!(Contexts::load(&path).unwrap(), Contexts::default());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_field_is_said() {
+    fn a_misspelt_field_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
         fs::write(&path, "curent = \"dev\"\n").unwrap();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_that_is_forgotten_leaves_what_was_there_before_it() {
+    fn forgetting_a_context_restores_the_one_it_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.toml");
         add(&path, "dev", context("n1:7400")).unwrap();

@@ -9,7 +9,7 @@ use reeve_domain::machine::frozen_text::ASK_ANOTHER_PERSON;
 use reeve_proto::error::{info, next_step, reason_name};
 use tonic::{Code, Status};
 
-/// How the program ended.
+/// The process exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -17,17 +17,17 @@ pub enum Exit {
     Error = 1,
     Usage = 2,
     NotFound = 3,
-    /// Something else holds it, or its state does not allow it.
+    /// The resource is in use, or its state does not allow the request.
     Conflict = 4,
     Auth = 5,
-    /// No quorum, or nobody there.
+    /// The registry has no quorum, or no node responds.
     Unavailable = 6,
-    /// The work goes on; only the waiting ended.
+    /// The wait timed out, but the operation continues.
     TimedOut = 7,
     /// The operation failed and was undone.
     RolledBack = 8,
     NeedsPerson = 9,
-    /// What was looked for was found: something is not well.
+    /// A check ran and found a problem.
     Found = 10,
     Interrupted = 130,
 }
@@ -49,7 +49,7 @@ pub struct Failure {
     pub reason: Option<ErrorReason>,
     /// The field of the request that was refused, or the flag that filled it.
     pub field: Option<Box<str>>,
-    /// When the registry would like to be asked again.
+    /// How long the registry asks the caller to wait before a retry.
     pub pause: Option<Duration>,
 }
 
@@ -74,7 +74,7 @@ impl Failure {
         Failure::new(Exit::Usage, what, why)
     }
 
-    /// The registry does not know `feature`, such as a flag.
+    /// The error for a registry that is too old for `feature`, such as a flag.
     pub fn too_old(what: impl Into<String>, feature: &str) -> Failure {
         Failure::new(Exit::Conflict, what, format!("the registry is too old for {feature}"))
             .fix("upgrade every registry node and agent")
@@ -85,7 +85,7 @@ impl Failure {
         self
     }
 
-    /// Puts what was being done before what went wrong.
+    /// Prefixes the error with the action that failed.
     pub fn doing(mut self, what: impl Into<String>) -> Failure {
         let gone_wrong = std::mem::replace(&mut self.what, what.into());
         self.why = match self.why.is_empty() {
@@ -139,7 +139,7 @@ impl From<reeve_client::Error> for Failure {
             (Error::Denied(_), _) => Exit::Auth,
             (Error::Refused(rpc_error), _) => exit_of_code(rpc_error.status().code()),
             (Error::Invalid { .. }, _) => Exit::Usage,
-            // What only services meet, and what this program does not know yet.
+            // Errors that only services get, and variants that are newer than this program.
             _ => Exit::Error,
         };
         let why = match &error {
@@ -192,19 +192,20 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Turns a refusal into a failure that first says what did not happen.
+/// Converts a refusal to a failure that begins with `what`, the action that failed.
 pub(crate) fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
     move |status| Failure::from(status).doing(what)
 }
 
-/// What the registry says without what it says to do: `fix` says that.
+/// The registry's message without its trailing advice, which is printed as `fix`.
 fn happened(message: &str, reason: Option<ErrorReason>) -> &str {
     let next = reason.and_then(next_step);
     let what = next.and_then(|next| message.strip_suffix(next)?.strip_suffix("; "));
     what.unwrap_or(message)
 }
 
-/// Unknown is what a transport says as well; with a message of the registry's it is an error of its own.
+/// Whether an `Unknown` status came from the registry. Transport errors have that code too, but with a source or no
+/// message.
 fn is_spoken_by_registry(status: &Status) -> bool {
     status.code() == Code::Unknown
         && std::error::Error::source(status).is_none()
@@ -334,12 +335,12 @@ mod tests {
             let failure = Failure::from(error::status(reason, "x", &[]));
             assert_eq!(failure.exit as u8, code, "{reason:?}");
             assert_eq!(failure.reason, Some(reason));
-            assert!(!failure.fix.is_empty(), "{reason:?} says how to go on");
+            assert!(!failure.fix.is_empty(), "{reason:?} has a fix");
         }
     }
 
     #[test]
-    fn nobody_there_is_unavailable_and_a_bad_setting_is_usage() {
+    fn no_response_is_unavailable_and_a_bad_setting_is_a_usage_error() {
         let dead = Failure::from(Status::unavailable("connection refused"));
         assert_eq!((dead.exit, dead.why.as_str()), (Exit::Unavailable, "connection refused"));
         let bad = Failure::from(reeve_client::Error::Invalid { what: "nodes", why: "none".into() });
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_tells_what_why_how_and_the_reason() {
+    fn a_failure_prints_its_message_cause_fix_and_reason() {
         let status = error::status(ErrorReason::TenantNotFound, "no tenant cho-ray", &[]);
         assert!(status.message().contains("; `reeve tenant ls`"));
         let message = Failure::from(status).doing("nothing was deleted").to_string();

@@ -1,4 +1,5 @@
-//! Reads small text files, and writes files: secrets atomically and owner-only, and never over a file that Reeve did not write.
+//! Reads small text files, and writes secrets atomically and owner-only. Refuses to overwrite files that Reeve did not
+//! write.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -12,7 +13,7 @@ use crate::failure::Failure;
 /// How much of an existing file is read to recognise it.
 const RECOGNISED_BYTES_MAX: u64 = 64 << 20;
 
-/// The text of a file that is not empty, without a BOM or surrounding space. PowerShell's `>` writes UTF-16.
+/// Reads a non-empty text file, without a BOM or surrounding space. Accepts UTF-16, which PowerShell's `>` writes.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let unusable = |why: &str| Failure::error(format!("{} cannot be read", path.display()), why);
     let mut bytes = Vec::new();
@@ -25,7 +26,7 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Fails if `path` holds something other than `kind`, as `is_ours` judges by its content.
+/// Fails if `path` holds something other than `kind`. `is_ours` decides that from the content.
 ///
 /// A missing or empty file holds nothing to lose, and neither does a pipe or a device.
 pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -> bool) -> io::Result<()> {
@@ -43,17 +44,18 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
     Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
 }
 
-/// Where a file goes that replaces another: behind links. A device stays what it is, though root could replace it.
+/// The path to replace, with symbolic links resolved. Refuses anything but a regular file, since root could replace a
+/// device.
 pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
         Ok(_) => Err(io::Error::other("it exists and is not a regular file; name another one")),
-        // Whoever writes there is told the same.
+        // The later write reports the same error, if it matters.
         Err(_) => Ok(path.to_owned()),
     }
 }
 
-/// Writes a file that only its owner may read, replacing one that was there; that one's owner stays its owner.
+/// Writes a file that only its owner may read. If it replaces an existing file, the owner stays the same.
 pub fn write_secret(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let path = &replacement_path(path)?;
     let before = fs::symlink_metadata(path).ok().filter(|before| before.is_file());
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_plain_file_is_replaced_and_a_link_leads_to_it() {
+    fn only_a_regular_file_is_replaced_and_links_are_followed() {
         let folder = tempfile::tempdir().unwrap();
         let [device, kept, link] = ["device", "kept", "link"].map(|name| folder.path().join(name));
         let _open = UnixListener::bind(&device).unwrap();

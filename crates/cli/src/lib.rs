@@ -13,7 +13,8 @@
 //!
 //! Results go to standard output; messages, progress and errors to standard error.
 
-/// A line on standard output. Nobody listening is no reason to stop, nor to panic as `println!` does: there is work to end.
+/// Prints a line on standard output. Unlike `println!`, it ignores a closed pipe, so that the command can finish and
+/// clean up.
 macro_rules! say {
     ($($what:tt)*) => {{
         let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($what)*)));

@@ -19,7 +19,7 @@ pub fn main() -> std::io::Result<ExitCode> {
     Ok(code)
 }
 
-/// Logs are for those who ask for them with REEVE_LOG.
+/// Logs errors to standard error, or whatever `REEVE_LOG` selects.
 fn start_logs() {
     let filter = tracing_subscriber::EnvFilter::try_from_env("REEVE_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("error"));

@@ -1,4 +1,4 @@
-//! Connects to the agent that waits for the dump of an import, or offers that of an export.
+//! Connects to the agent that receives the dump of an import, or sends the dump of an export.
 //!
 //! The framing is described at `Transfer` in `backup_step.proto`.
 
@@ -21,9 +21,9 @@ use crate::wait::{self, ExpectedOutcome};
 
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// For each of the agent's addresses. It waits for a minute in all.
+/// The timeout for each of the agent's addresses. The agent waits for a minute in total.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the agent's own reason for ending a transfer is waited for.
+/// How long to wait for the agent's reason for ending a transfer.
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         }
     };
     cancel(session, operation, "its client stopped the transfer").await?;
-    // An import holds its slug until it is undone, and the user may repeat the command at once.
+    // Wait for the undo: an import holds its slug until then, and the user may repeat the command at once.
     let _ = tokio::time::timeout(UNDO_TIMEOUT, wait::quietly(session, operation)).await;
     Err(failure)
 }
@@ -75,12 +75,12 @@ pub(crate) async fn cancel(session: &Session, operation: &str, reason: &str) -> 
         reason: reason.to_owned(),
         validate_only: false,
     };
-    // It may have ended already. If the registry is out of reach, the agent gives up by itself.
+    // Ignore errors: the operation may have ended already, and if the registry is unreachable, the agent times out.
     let _ = session.api()?.operations().cancel_operation(session.ask(request)).await;
     Ok(())
 }
 
-/// Shows the bytes that have passed.
+/// A progress bar for the bytes transferred.
 pub(crate) fn bar(session: &Session, verb: &'static str, total: Option<u64>) -> ProgressBar {
     if !session.is_watched() {
         return ProgressBar::hidden();

@@ -23,12 +23,12 @@ use crate::output::{Show, plain, step_label, took};
 use crate::session::{Colour, Session};
 
 const FAILED: &str = "✗";
-/// The mark before each change, and the blanks around it.
+/// The width of the mark before each line, including the spaces around it.
 const MARK: usize = 3;
-/// Where the words begin that tell how a step is.
+/// The column at which a step's status text begins.
 const LAST_COLUMN: usize = 36;
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// A stream that says nothing for so long is opened anew, perhaps at another node.
+/// A watch that sends nothing for this long is reopened, possibly on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Whether a changing verb waits.
@@ -42,15 +42,15 @@ pub struct WaitArgs {
     pub no_wait: bool,
 }
 
-/// The end that was wished for.
+/// The final state that counts as success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedOutcome {
     Done,
-    /// It was cancelled: undone is what was wanted.
+    /// The operation was cancelled, so success means undone.
     Undone,
 }
 
-/// Answers a changing verb: waits as it was asked to, and shows how the operation ended.
+/// Waits for a command's operation and prints its result. With `--no-wait`, prints the operation at once.
 pub async fn answer(
     session: &Session,
     operation: Option<v1::Operation>,
@@ -92,19 +92,19 @@ pub async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation, F
     follow(session, id, Progress::default()).await
 }
 
-/// The same, however long it takes.
+/// Like [`until_ended`], without a timeout.
 pub async fn without_limit(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let progress = Progress { has_no_limit: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
-/// The same, but returns earlier if a move's copy is ready and the switch has not been requested.
+/// Like [`until_ended`], but returns early if a move's copy is ready and the switch has not been requested.
 pub async fn until_ready(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let progress = Progress { stops_when_ready: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
-/// The same, and each change is a result: the whole operation as it then is, in a line of JSON.
+/// Like [`until_ended`], but also prints the operation as a line of JSON after each change.
 pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let progress = Progress { tells_all: true, ..Progress::default() };
     follow(session, id, progress).await
@@ -150,7 +150,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
     }
 }
 
-/// One stream of changes; none when it broke off or fell silent before the end.
+/// Follows one watch. Returns `None` if the watch closed or timed out before the operation ended.
 async fn stream(
     api: &Api,
     session: &Session,
@@ -194,7 +194,7 @@ async fn stream(
     Ok(None)
 }
 
-/// Whether it will not change any more by itself.
+/// Whether the operation is done, undone or stuck.
 pub fn has_ended(operation: &v1::Operation) -> bool {
     matches!(operation.state(), State::Done | State::Undone | State::Stuck)
 }
@@ -205,7 +205,7 @@ fn is_ready(operation: &v1::Operation) -> bool {
     progress.is_some_and(|progress| progress.phase() == v1::MovePhase::Ready)
 }
 
-/// What the end means for the exit code.
+/// Maps the operation's final state to the command's result.
 pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), Failure> {
     let parts = [operation.reason.as_str(), operation.detail.as_str()];
     let why = parts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(": ");
@@ -229,13 +229,13 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
     }
 }
 
-/// What was told already, so that each change of a step is one line.
+/// What has been printed so far, so that each change of a step is printed once.
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
     /// What it waits for in the queue, or the clients that a rotation waits for.
     waits_for: String,
-    /// Whether each change is a result.
+    /// Whether to print the operation as JSON after each change.
     tells_all: bool,
     is_quiet: bool,
     stops_when_ready: bool,
@@ -278,12 +278,12 @@ impl Progress {
                 text,
             }));
         }
-        // What failed is the reason for what is undone.
+        // Print a failed step first, since it is the reason for the steps that are undone.
         changes.sort_by_key(|change| change.mark != FAILED);
         changes
     }
 
-    /// Whether a move is online, once that is known.
+    /// A line saying whether the move is online. It is returned once, when the plan is known.
     fn new_plan(&mut self, status: &v1::MoveStatus) -> Option<String> {
         if status.plan.is_none() || std::mem::replace(&mut self.has_reported_plan, true) {
             return None;
@@ -299,7 +299,7 @@ impl Progress {
         Some(text)
     }
 
-    /// The phases that share the step `follow_changes`. The others have steps of their own.
+    /// A line for a new phase within the step `follow_changes`. Other phases have steps of their own.
     fn new_phase(&mut self, status: &v1::MoveStatus) -> Option<String> {
         use v1::MovePhase::{CatchingUp, Comparing, Ready, Switching};
         let progress = status.progress.as_ref()?;
@@ -319,7 +319,7 @@ impl Progress {
     }
 }
 
-/// A change's words in lines that fit; what does not goes on below the last column.
+/// Wraps a progress line to the terminal's width. Continuation lines are indented to `LAST_COLUMN`.
 fn fitted(text: &str, width: Option<usize>) -> String {
     match width {
         Some(width) => folded(text, width.saturating_sub(MARK), LAST_COLUMN).replace('\n', "\n   "),
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_goes_on_below_the_last_column() {
+    fn a_long_line_wraps_below_the_last_column() {
         let text = "create roles       agent/vn-1       206 ms  roles: group, owner, two logins";
         assert_eq!(fitted(text, None), text);
         assert_eq!(fitted(text, Some(80)), text);
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_told_once_for_each_change() {
+    fn a_step_is_printed_once_for_each_change() {
         let mut progress = Progress::default();
         let mut lines = |steps: &[_]| {
             let changes = progress.changes(&operation(State::Running, steps));

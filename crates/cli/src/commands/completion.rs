@@ -67,7 +67,7 @@ pub fn man(args: &Manual, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One for the command and each below it. Says how many.
+/// Writes a manual page for the command and for each subcommand. Returns the number of pages.
 fn pages(command: &Command, dir: &Path) -> io::Result<usize> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
@@ -86,7 +86,7 @@ fn pages(command: &Command, dir: &Path) -> io::Result<usize> {
 }
 
 fn page(command: &Command) -> io::Result<Vec<u8>> {
-    // Its lines are examples, which must stay lines.
+    // The text after the help holds examples, so its line breaks must be kept.
     let behind = command.get_after_long_help().or(command.get_after_help());
     let behind = behind.map(ToString::to_string).unwrap_or_default();
     let man = Man::new(command.clone()).source(concat!("reeve ", env!("CARGO_PKG_VERSION")));

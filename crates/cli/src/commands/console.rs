@@ -52,9 +52,9 @@ pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a browser if a person is watching. The URL is printed in any case, so a failure is only a note.
+/// Starts a browser if the session is interactive. The URL is always printed, so a failure is only a note.
 pub(super) fn open_browser(url: &str, session: &Session) {
-    // A desktop hands other schemes to other programs.
+    // Open only HTTP(S) URLs: the desktop would pass other schemes to other programs.
     if !session.is_watched() || !(url.starts_with("https://") || url.starts_with("http://")) {
         return;
     }

@@ -69,7 +69,7 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
             let (name, mut context) = session.context()?;
             let request = session.ask(node_status::stale());
             let cluster = session.api()?.cluster().get_cluster(request).await?.into_inner();
-            // Who was struck off the roll is shown for a moment longer, without an address.
+            // A removed node is still listed briefly, without an address.
             let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
             context.nodes = addresses.filter(|address| !address.is_empty()).collect();
             session.say(&format!("{name} now uses {}", context.nodes.join(", ")));

@@ -89,7 +89,7 @@ impl Show for Logins {
                 (false, true) => "pending",
                 (false, false) => "disabled",
             };
-            // After the scheme and the cluster's name.
+            // Drop the scheme and the cluster's name.
             let owner = login.owner.splitn(4, '/').last().unwrap_or_default();
             let expires = to_the_second(&login.expire_time);
             let cells: [&str; 9] = [
@@ -159,7 +159,7 @@ async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> 
     Ok(listed.logins.into_iter().map(Login::from).collect())
 }
 
-/// Ending one's own login needs no permission, so that is tried first.
+/// Revokes a login. It first tries to end it as the caller's own, which needs no permission.
 async fn revoke(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
     if !validate_only {
         match personal::release(session, id).await {

@@ -20,7 +20,7 @@ use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
 
-/// The pause between two polls if the provider names none, and what `slow_down` adds (RFC 8628).
+/// The polling interval if the provider specifies none, and the increase after `slow_down` (RFC 8628).
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Sign in with your organization's identity provider
@@ -66,7 +66,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     Credentials::from_pem(&finished.certificate_chain_pem, &own.key_pem, &roots)
         .map_err(|error| Failure::error("the registry's certificate is refused", error.to_string()))?;
     let [cert, key, ca] = files_of(&target.dir);
-    // The certificate first: it marks the folder as one that the next sign-in may replace.
+    // Write the certificate first: it marks the folder as one that the next sign-in may replace.
     for (path, text) in [
         (&cert, finished.certificate_chain_pem.as_str()),
         (&key, own.key_pem.as_str()),

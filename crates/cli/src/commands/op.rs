@@ -148,7 +148,7 @@ async fn ls(args: ListArgs, session: &Session) -> Result<(), Failure> {
     session.print(&Operations { operations, freshness })
 }
 
-/// Operations, newest first, over as many pages as it takes.
+/// Fetches operations, newest first, across pages.
 pub async fn list(
     session: &Session,
     tenant: &str,
@@ -171,7 +171,7 @@ pub async fn list(
     Ok((listed.operations, Freshness::of(listed.freshness)))
 }
 
-/// One operation.
+/// Fetches one operation.
 pub async fn get(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let request = v1::GetOperationRequest { operation: id.to_owned(), ..Default::default() };
     let answer = session.api()?.operations().get_operation(session.ask(request)).await?;
@@ -201,13 +201,13 @@ async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.operations().retry_operation(session.ask(request)).await?.into_inner();
-    // What was being undone is undone at its best, and what was being done is done.
+    // A retry continues in the same direction: for an operation that was being undone, success means undone.
     let turned_back = answer.operation.as_ref().is_some_and(|o| o.state() == operation::State::Undoing);
     let goal = if turned_back { ExpectedOutcome::Undone } else { ExpectedOutcome::Done };
     change(session, would, answer.operation, &args.trial, &args.wait, goal).await
 }
 
-/// Waits for an operation that was changed, or shows what it would be.
+/// Waits for an operation that was changed. A dry run only prints it.
 async fn change(
     session: &Session,
     would: String,

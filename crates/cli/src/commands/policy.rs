@@ -151,7 +151,7 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// As a table, the text is printed unchanged, so that it can be edited and applied again.
+/// Prints a policy. Table output is the unchanged text, so that it can be edited and applied again.
 fn print_text(session: &Session, name: &str, text: String) -> Result<(), Failure> {
     use crate::output::format::OutputFormat::{Table, Wide};
     match session.form() {

@@ -94,7 +94,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     let Some(verb) = args.verb.take() else {
         return restore(args, session).await;
     };
-    // Ignoring a --dry-run that stands before the word would make the change.
+    // Refuse flags that come before the subcommand: ignoring a --dry-run there would make the change.
     let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm].iter().any(|given| given.is_some());
     if has_own
         || args.time.is_some()
@@ -124,7 +124,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
         (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
-        // The id is sent, so that a backup that finishes after the confirmation is not the one restored.
+        // Send the id, so that a backup that finishes after the confirmation is not restored instead.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
             let point = format!("{} (backup {})", to_the_second(&time(backup.data_time)), backup.id);
@@ -175,7 +175,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     finish(session, format!("this would restore {plan}"), operation, args.trial, &args.wait).await
 }
 
-/// Also returns how to name it.
+/// The restore source for a point in time, and a description of it.
 fn source_at(
     session: &Session,
     time: &TimeArg,

@@ -114,7 +114,7 @@ op_0123456789abcdef  onboard  cho-ray  undone  0/2    2026-11-23T22:15:00Z  3.1 
 }
 
 #[test]
-fn tenants_line_up_and_their_json_stays() {
+fn tenants_are_aligned_and_their_json_is_stable() {
     let listed = Tenants {
         tenants: vec![tenant("cho-ray").into(), tenant("a").into()],
         freshness: Freshness::of(freshness()),
@@ -175,7 +175,7 @@ fn a_tenants_page_begins_with_its_state() {
 }
 
 #[test]
-fn groups_say_who_writes_and_how_full_they_are() {
+fn groups_show_their_primary_and_how_full_they_are() {
     let member = v1::Member {
         name: "vn-1".into(),
         state: v1::member::State::Ready.into(),
@@ -244,7 +244,7 @@ revision  88, changed at 80";
     assert_eq!(ResolveResult::of(answer).table(), expected);
 }
 
-/// Words that other readers of YAML take for something else than a text.
+/// Strings that some YAML parsers would read as another type.
 const ODD: [&str; 16] = [
     "no",
     "null",
@@ -265,7 +265,7 @@ const ODD: [&str; 16] = [
 ];
 
 #[test]
-fn yaml_is_the_document_that_json_is() {
+fn yaml_and_json_hold_the_same_document() {
     let mut odd = tenant("cho-ray");
     odd.labels = ODD.iter().map(|text| ((*text).to_owned(), (*text).to_owned())).collect();
     odd.display_name = ODD.concat();
@@ -287,7 +287,7 @@ fn yaml_is_the_document_that_json_is() {
 }
 
 #[test]
-fn a_line_is_an_element_and_not_the_wrapper() {
+fn jsonl_prints_one_list_element_per_line() {
     let tenants = Tenants {
         tenants: vec![tenant("cho-ray").into(), tenant("hue").into()],
         freshness: Freshness::of(freshness()),
@@ -297,5 +297,5 @@ fn a_line_is_an_element_and_not_the_wrapper() {
         tenants.lines().iter().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!(json["tenants"], serde_json::Value::from(lines));
     assert!(tenants.lines().iter().all(|line| !line.contains('\n')));
-    assert_eq!(Operation::from(operation()).lines().len(), 1, "one thing is one line");
+    assert_eq!(Operation::from(operation()).lines().len(), 1, "a single result is one line");
 }

@@ -185,7 +185,7 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    // One page holds more webhooks than there can be.
+    // The page size exceeds the maximum number of webhooks.
     let request = session.ask(v1::ListWebhooksRequest { page_size: 1000, page_token: String::new() });
     let page = session.api()?.webhooks().list_webhooks(request).await?.into_inner();
     session.print(&Webhooks {
@@ -325,7 +325,7 @@ impl From<v1::Webhook> for Webhook {
     }
 }
 
-/// The result of `set`, unless it makes a secret.
+/// The result of `set`, unless it generates a secret.
 impl Show for Webhook {
     fn page(&self) -> Page {
         Page::from(format!("webhook {} was changed, and posts to {}", self.name, self.origin).as_str())

@@ -52,7 +52,7 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
         };
     };
     read(sql, target).await.map_err(|failure| match failure.exit {
-        // The user never named this context, so say that its rights or scope may be the cause.
+        // The user never named this context, so point out that its rights or scope may be the cause.
         Exit::Auth | Exit::NotFound => {
             let name = sql.flags().context.as_deref().unwrap_or_default();
             failure.doing(format!("context {name} cannot connect to {}", target.tenant))
@@ -61,7 +61,7 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
     })
 }
 
-/// The session of the `-sql` context, unless flags name an identity or that context is of another cluster.
+/// The session of the `-sql` context, unless flags name an identity or that context belongs to another cluster.
 fn sql_session(session: &Session) -> Option<Session> {
     let flags = session.flags();
     if flags.cert.is_some() || flags.key.is_some() || flags.ca.is_some() {
@@ -70,7 +70,7 @@ fn sql_session(session: &Session) -> Option<Session> {
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
     let sql = Contexts::load(&context_file::path().ok()?).ok()?.contexts.remove(&name)?;
-    // During a rotation, one of the two may not have both roots yet.
+    // During a CA rotation, one of the two contexts may not have both roots yet.
     let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
     let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
     if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {
@@ -103,7 +103,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
     })
 }
 
-/// The target as calls about one tenant take it. Only a domain has to be resolved for that.
+/// The target's id or slug, as calls about one tenant need it. Only a domain has to be resolved for that.
 pub(crate) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
     match TenantId::parse(&target.tenant).is_ok() || reeve_domain::values::Slug::parse(&target.tenant).is_ok()
     {
@@ -117,7 +117,7 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
     let request = v1::ResolveRequest {
         claim: Some(reeve_convert::claim(selector.claim())),
         network: target.network.clone(),
-        // A follower may not have heard yet of a tenant that was created a moment ago.
+        // A follower may not yet have a tenant that was created a moment ago.
         read: Some(v1::ReadLevel { level: Some(read_level::Level::Linearizable(Default::default())) }),
         ..Default::default()
     };
@@ -125,7 +125,7 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
     response.into_inner().resolution.ok_or_else(|| not_found(target))
 }
 
-/// An id is not a claim, and a service may not read tenants: the start of a watch lists all that it may see.
+/// Resolves a tenant id through a watch's initial listing. `Resolve` takes no ids, and a service may not read tenants.
 async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
     let request = v1::WatchRequest { network: target.network.clone(), ..Default::default() };
     let response = session.api()?.resolver().watch(session.ask(request)).await?;
@@ -145,8 +145,8 @@ fn not_found(target: &Target) -> Failure {
         .fix("`reeve tenant ls` lists the tenants that you may see")
 }
 
-/// Reads the password and releases it at once. The registry makes a rotation wait for each reader, and neither psql nor a
-/// printed URL could tell it later that it has moved on.
+/// Reads the password, and releases it at once. A rotation waits for each reader of a password, and neither psql nor a
+/// printed URL could release it later.
 async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
     let mut resolver = session.api()?.resolver();
     let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());
@@ -170,7 +170,8 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
     Ok(credential)
 }
 
-/// Keeps the certificate beside the context file, named by its content, so that a printed URL stays valid.
+/// Stores the certificate next to the context file, under a name derived from its content, so that a printed URL stays
+/// valid.
 pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
     let path = context_file::path()?.with_file_name("server-ca").join(name);
@@ -188,7 +189,7 @@ pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     })
 }
 
-/// Adds the commands that create an identity which may read the password.
+/// Adds to the error the commands that create an identity that may read the password.
 async fn needs_service_identity(session: &Session, target: &Target, refusal: Failure) -> Failure {
     let person = principal_name(session).await.unwrap_or_else(|| "my".to_owned());
     let slug = match resolve_claim(session, target).await {

@@ -13,7 +13,7 @@ use super::servers::primary_first;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// The registry answers when the primary has set the login up, and waits no longer than this.
+/// The registry responds once the primary has created the login, and waits no longer than this.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The flags that choose a personal login in place of the application's.
@@ -35,7 +35,7 @@ pub(crate) struct PersonalArgs {
     duration: Option<Duration>,
 }
 
-/// A personal login that works.
+/// A personal login that is ready for use.
 pub(crate) struct Personal {
     pub record: v1::DatabaseLogin,
     pub login: Login,

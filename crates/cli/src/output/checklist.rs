@@ -4,18 +4,18 @@ use std::fmt::Write;
 
 use super::Page;
 
-/// One question and its answer.
+/// One check and its result.
 pub struct ChecklistItem<'a> {
-    /// `ok`, `note`, `warning` or `failure`; anything else was not looked at.
+    /// `ok`, `note`, `warning` or `failure`. Any other value is shown as skipped.
     pub result: &'a str,
     pub question: &'a str,
-    /// What was seen where all is well.
+    /// The detail to show for a check that passed.
     pub seen: &'a str,
-    /// What is not well, each with what to do.
+    /// The problems, each with its fix.
     pub found: Vec<(&'a str, &'a str)>,
 }
 
-/// The marks of a group, one below the other.
+/// Prints each check on its own line, with a mark for its result.
 pub fn ticks<'a>(ticks: impl IntoIterator<Item = ChecklistItem<'a>>) -> Page {
     let mut text = String::new();
     for tick in ticks {
@@ -30,7 +30,7 @@ pub fn ticks<'a>(ticks: impl IntoIterator<Item = ChecklistItem<'a>>) -> Page {
             "" => String::new(),
             seen => format!(": {seen}"),
         };
-        // A String takes whatever is written.
+        // Writing to a string cannot fail.
         let _ = writeln!(text, "{mark} {}{seen}", tick.question);
         for (what, fix) in tick.found {
             let _ = writeln!(text, "    {what}");
@@ -45,7 +45,7 @@ pub fn ticks<'a>(ticks: impl IntoIterator<Item = ChecklistItem<'a>>) -> Page {
     }
 }
 
-/// How all of it ended.
+/// Summarizes the results: "healthy", or the number of failures and warnings.
 pub fn verdict<'a>(results: impl Iterator<Item = &'a str> + Clone) -> String {
     let count = |wanted| results.clone().filter(|result| *result == wanted).count();
     match (count("failure"), count("warning")) {

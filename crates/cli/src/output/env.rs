@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 
-/// `NAME=value`, one a line; a value with line ends goes over several.
+/// Renders one `NAME=value` per line. A value with line breaks spans several lines.
 pub fn env(mut value: Value) -> Result<String, Failure> {
     let refused = |why: String| Failure::error("the result cannot be written as shell variables", why);
     value.sort_all_objects();
@@ -54,7 +54,7 @@ impl Variables {
         }
     }
 
-    /// Two labels may differ only in letters that no variable's name can have: both are kept.
+    /// Adds a variable. A duplicate name gets a numeric suffix, since two labels can map to the same name.
     fn add(&mut self, name: &str, value: String) {
         let mut free = name.to_owned();
         let mut n = 2;
@@ -66,7 +66,7 @@ impl Variables {
     }
 }
 
-/// A name that every shell takes, and that means nothing to one: letters, digits and `_`, and a letter first.
+/// Joins a prefix and a key into a valid shell variable name: letters, digits and `_`, with a letter first.
 fn below(above: &str, key: &str) -> String {
     let letter = |c: char| match c.is_ascii_alphanumeric() {
         true => c.to_ascii_uppercase(),
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What the variable is once a real shell has read all of it.
+    /// The variable's value after a real shell has sourced the text.
     fn sourced(text: &str, name: &str, dir: &std::path::Path) -> String {
         let file = dir.join("env");
         std::fs::write(&file, text).unwrap();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_what_stands_in_it_and_does_none_of_it() {
+    fn a_shell_reads_hostile_values_without_executing_them() {
         let dir = tempfile::tempdir().unwrap();
         let hostile = [
             "$(touch owned)",
@@ -127,12 +127,12 @@ mod tests {
             assert_eq!(sourced(&key, name, dir.path()), "held", "{key}");
         }
         let left: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|f| f.unwrap().file_name()).collect();
-        assert_eq!(left, ["env"], "something was done");
+        assert_eq!(left, ["env"], "the shell executed a value");
         assert!(env(json!({"value": "a\0b"})).is_err());
     }
 
     #[test]
-    fn what_is_nested_is_named_by_its_path() {
+    fn nested_values_are_named_by_their_path() {
         let shown = env(json!({
             "slug": "cho-ray", "write": {"host": "h", "port": 5432}, "read": [{"host": "a"}, {"host": "b"}],
             "in": ["vn", "eu"], "none": null, "fenced": false, "0": "n", "l": {"a-b": 1, "a_b": 2}

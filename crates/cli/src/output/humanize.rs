@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 pub use reeve_proto::step_label;
 
-/// The plain word of an enum on the wire: `STATE_ACTIVE` with `STATE_` is `active`.
+/// Converts a protobuf enum name for display: `STATE_ACTIVE` with the prefix `STATE_` becomes `active`.
 pub fn plain(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_lowercase()
 }
@@ -13,7 +13,7 @@ pub fn time(time: Option<prost_types::Timestamp>) -> String {
     time.and_then(instant).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// The same to the second, as tables have it.
+/// Truncates an RFC 3339 time to the second, for tables.
 pub fn to_the_second(time: &str) -> String {
     match time.split_once('.') {
         Some((seconds, _)) => format!("{seconds}Z"),
@@ -33,13 +33,13 @@ pub fn took(from: Option<prost_types::Timestamp>, to: Option<prost_types::Timest
     }
 }
 
-/// Milliseconds of a span on the wire; never negative.
+/// Converts a protobuf duration to milliseconds. A negative duration becomes 0.
 pub fn ago_ms(span: prost_types::Duration) -> u64 {
     let ms = i128::from(span.seconds) * 1000 + i128::from(span.nanos) / 1_000_000;
     u64::try_from(ms).unwrap_or_default()
 }
 
-/// Milliseconds in the largest unit that says enough, rounded up.
+/// Formats milliseconds as seconds, minutes, hours or days, rounded up.
 pub fn rough(ms: u64) -> String {
     match ms.div_ceil(1000) {
         seconds @ ..120 => format!("{seconds} s"),

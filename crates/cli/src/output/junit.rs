@@ -5,7 +5,7 @@ use std::io;
 use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
 
-/// What was tried, by what it is about.
+/// A named group of test cases.
 #[derive(Debug)]
 pub struct Suite {
     pub name: &'static str,
@@ -17,16 +17,16 @@ pub struct Case {
     pub name: String,
     pub seconds: f64,
     pub verdict: Verdict,
-    /// What was seen, line by line.
+    /// The case's output, line by line.
     pub seen: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     Passed,
-    /// It is not as it must be.
+    /// The check found a problem.
     Failed(String),
-    /// It could not be looked at: never a pass.
+    /// The check could not be made. This never counts as a pass.
     Unproved(String),
 }
 
@@ -35,7 +35,7 @@ impl Suite {
         self.cases.iter().filter(|case| is(&case.verdict)).count()
     }
 
-    /// Cases that are no pass.
+    /// The number of cases that did not pass.
     pub fn bad(&self) -> usize {
         self.count(|verdict| *verdict != Verdict::Passed)
     }
@@ -95,7 +95,7 @@ fn write_case(xml: &mut Writer<Vec<u8>>, suite: &str, case: &Case) -> io::Result
     Ok(())
 }
 
-/// XML has no way to write most control characters.
+/// Replaces control characters, most of which XML cannot represent.
 fn plain(text: &str) -> String {
     let shown = |c: char| if c.is_control() && c != '\n' { '?' } else { c };
     text.chars().map(shown).collect()
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_counts_its_cases_and_escapes_what_they_say() {
+    fn a_document_counts_its_cases_and_escapes_their_text() {
         let case = |name: &str, verdict| Case {
             name: name.into(),
             seconds: 1.25,

@@ -1,4 +1,4 @@
-//! Shows how far a long step has come: in one changing line on a terminal, and in a line now and then elsewhere.
+//! Shows a long step's progress: in one updating line on a terminal, and in occasional lines elsewhere.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StepProgress {
     pub done: u64,
-    /// 0: not known.
+    /// 0 if unknown.
     pub total: u64,
     pub unit: String,
     pub note: String,
@@ -65,12 +65,12 @@ impl Meter {
         std::mem::replace(&mut self.last, now) != self.last
     }
 
-    /// The same for the line that describes a move's progress.
+    /// Like `advance`, for the line that describes a move's progress.
     pub fn advance_move(&mut self, now: Option<String>) -> bool {
         std::mem::replace(&mut self.of_move, now) != self.of_move
     }
 
-    /// Makes room for other lines.
+    /// Clears the progress line, so that other lines can be printed.
     pub fn hide(&mut self) {
         self.line = None;
     }

@@ -28,17 +28,17 @@ pub trait ToJson {
 
 impl<T: Serialize> ToJson for T {
     fn to_json(&self) -> Value {
-        // Our own structs of text and numbers: there is nothing in them that JSON could refuse.
+        // Serialization cannot fail for these structs of text and numbers.
         serde_json::to_value(self).unwrap_or_default()
     }
 }
 
-/// A result.
+/// A command's result, which can be printed in every output format.
 pub trait Show: ToJson {
-    /// What people read.
+    /// The human-readable output.
     fn page(&self) -> Page;
 
-    /// The same as a file shows it, without a line end.
+    /// The page as plain text, untruncated and without a final line break.
     fn table(&self) -> String {
         self.page().plain()
     }
@@ -47,17 +47,17 @@ pub trait Show: ToJson {
         format!("{:#}", self.to_json())
     }
 
-    /// One object a line: the elements of a list, and of anything else itself.
+    /// JSON Lines: one line per element of a list, or one line for any other result.
     fn lines(&self) -> Vec<String> {
         vec![self.to_json().to_string()]
     }
 
-    /// The document that `json` is.
+    /// The JSON document as YAML.
     fn yaml(&self) -> Result<String, Failure> {
         yaml(&self.to_json())
     }
 
-    /// What a script calls each thing by. Only verbs that list have names, and only they are let in with `-o name`.
+    /// The identifiers for `-o name`. Only verbs that list things have them, and only those verbs accept `-o name`.
     fn names(&self) -> Vec<String> {
         Vec::new()
     }
@@ -70,12 +70,12 @@ fn yaml(document: &Value) -> Result<String, Failure> {
     Ok(text.trim_end().to_owned())
 }
 
-/// Each as JSON in a line of its own.
+/// Serializes each item as one line of JSON.
 pub fn lines<T: Serialize>(all: &[T]) -> Vec<String> {
     all.iter().map(|one| one.to_json().to_string()).collect()
 }
 
-/// How fresh an answer is.
+/// How current a response is.
 #[derive(Clone, Debug, Serialize)]
 pub struct Freshness {
     pub revision: u64,

@@ -25,7 +25,7 @@ pub fn short_time(ms: u64) -> String {
 pub struct MoveProgress {
     pub phase: String,
     pub done_bytes: u64,
-    /// 0: not known.
+    /// 0 if unknown.
     pub total_bytes: u64,
     pub lag_bytes: Option<u64>,
     pub lag_ms: Option<u64>,
@@ -33,7 +33,7 @@ pub struct MoveProgress {
     pub waiting_for: String,
     pub switch_attempts: u32,
     pub applied_rows: u64,
-    /// Whether a lag belongs to this phase.
+    /// Whether this phase has a replication lag to show.
     #[serde(skip)]
     follows: bool,
 }
@@ -94,7 +94,7 @@ pub struct Plan {
     pub online: Option<bool>,
     /// Why it cannot be online.
     pub obstacles: Vec<String>,
-    /// Of an offline move, unless `online` is true.
+    /// The pause of an online move if `online` is true, and otherwise that of an offline move.
     pub expected_pause_ms: Option<u64>,
     /// What an online move copies during its pause.
     pub pause_bytes: Option<u64>,
@@ -120,7 +120,7 @@ impl From<&v1::MoveStatus> for Plan {
                 ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
-            // An import's client makes the plan, and follows only if it can.
+            // For an import, the client makes the plan, and follows the source only if that is possible.
             None if status.online => {
                 Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
             }

@@ -34,10 +34,10 @@ pub struct Operation {
     /// Such as tables that a restore brings back empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// How far its running step has come.
+    /// The progress of its running step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<StepProgress>,
-    /// Of a move, or of an import that follows its source.
+    /// Set for a move, or an import that follows its source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_status: Option<MoveStatus>,
     /// How long it took; empty while it has not ended.
@@ -102,7 +102,7 @@ impl From<v1::Step> for Step {
 }
 
 impl Operation {
-    /// How far it is, for example `3/7`.
+    /// Its progress in steps, for example `3/7`.
     pub fn progress(&self) -> String {
         let done = self.steps.iter().filter(|step| step.state == "done").count();
         format!("{done}/{}", self.steps.len())
@@ -113,7 +113,7 @@ impl Operation {
         self.id.is_empty()
     }
 
-    /// Blanks what would only be true of an operation that has started.
+    /// Returns `text`, or an empty string in a dry run.
     fn once_started(&self, text: &str) -> String {
         if self.is_dry_run() { "" } else { text }.to_owned()
     }
@@ -123,7 +123,7 @@ impl Operation {
             true => ("would wait for", self.waits_for.clone()),
             false => ("waits for", self.once_started(&self.waits_for)),
         };
-        // Other kinds name a backup that exists.
+        // Other kinds of operation refer to a backup that already exists.
         let backup = match self.kind.as_str() {
             "backup" | "move" => self.once_started(&self.backup_id),
             _ => self.backup_id.clone(),
@@ -185,7 +185,7 @@ impl Operation {
         )
     }
 
-    /// What was checked, done and proved, line by line; each step's name stands once.
+    /// A table of each step's proof lines, with the step's name shown once.
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
         let rows: Vec<_> = proved.map(|step| vec![step_label(&step.name), step.proof.join("\n")]).collect();
@@ -202,7 +202,7 @@ impl Show for Operation {
     }
 }
 
-/// What is as ever goes without saying.
+/// The priority to display. Empty for the default.
 fn priority_text(priority: &str) -> String {
     match priority {
         "normal" | "unspecified" => String::new(),
@@ -210,7 +210,7 @@ fn priority_text(priority: &str) -> String {
     }
 }
 
-/// How many operations are at work at once.
+/// The limits on concurrent operations.
 #[derive(Debug, Serialize)]
 pub struct Limits {
     pub per_server: u32,
@@ -229,7 +229,7 @@ impl Show for Limits {
     }
 }
 
-/// An operation whose steps were shown while they happened.
+/// An operation whose steps were already printed as they ran.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct FinishedOperation(pub Operation);

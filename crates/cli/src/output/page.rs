@@ -11,11 +11,11 @@ use unicode_width::UnicodeWidthStr;
 use super::printable_lines;
 use crate::failure::Failure;
 
-/// Between two columns.
+/// The spaces between two columns.
 const GAP: usize = 2;
-/// What is left of a column that gives way.
+/// The minimum width of a truncated column.
 const CUT_MIN: usize = 8;
-/// Words in a narrower column are no longer read.
+/// The minimum width of a wrapped column. Narrower text is unreadable.
 const WRAP_MIN: usize = 20;
 /// Headings of earlier releases and their current names. `--columns` accepts both.
 const RENAMED_HEADINGS: &[(&str, &str)] = &[
@@ -32,35 +32,35 @@ const RENAMED_HEADINGS: &[(&str, &str)] = &[
     ("WHY NO ANSWER", "ERROR"),
 ];
 
-/// How a page is looked at.
+/// Options for laying out a page.
 #[derive(Clone, Debug, Default)]
 pub struct PageOptions {
-    /// With the columns that are for `-o wide`, and nothing shortened.
+    /// Include the columns for `-o wide`, and truncate nothing.
     pub wide: bool,
     pub no_headers: bool,
-    /// Only these, in this order; all when there is none.
+    /// Show only these columns, in this order. Empty means all.
     pub columns: Vec<String>,
-    /// Of the terminal; none elsewhere.
+    /// The terminal's width. `None` if the output is not a terminal.
     pub width: Option<usize>,
 }
 
-/// Parts with an empty line between them.
+/// A sequence of parts, separated by empty lines.
 #[derive(Clone, Debug, Default)]
 pub struct Page(Vec<Part>);
 
 #[derive(Clone, Debug)]
 struct Part {
-    /// In the line above it.
+    /// The line above the body.
     title: String,
     body: Body,
-    /// In the line below it.
+    /// The line below the body.
     foot: String,
 }
 
 #[derive(Clone, Debug)]
 enum Body {
     Text(String),
-    /// Lines whose words go over several where there is no room.
+    /// Lines that are word-wrapped to the terminal's width.
     Sentences(String),
     Pairs(Vec<(String, String)>),
     Table(Table),
@@ -68,13 +68,13 @@ enum Body {
 
 #[derive(Clone, Debug)]
 struct Table {
-    /// Instead of a table without rows.
+    /// The text to print if the table has no rows.
     instead: String,
     head: Vec<Column>,
     rows: Vec<Vec<String>>,
 }
 
-/// A column's name, and what happens to it where there is not room for all.
+/// A column's heading, and how the column shrinks if the table is too wide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     name: &'static str,
@@ -83,15 +83,15 @@ pub struct Column {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ColumnFit {
-    /// Always whole: ids and names are copied.
+    /// Never truncated or omitted, because users copy ids and names.
     Whole,
-    /// Ends in `…`, or is left out.
+    /// Truncated with `…`, or omitted.
     Cut,
-    /// Whole, or left out.
+    /// Shown in full, or omitted.
     Spare,
-    /// Its words go over several lines.
+    /// Word-wrapped.
     Wrap,
-    /// Only there when asked for.
+    /// Shown only with `-o wide` or `--columns`.
     Wide,
 }
 
@@ -101,22 +101,22 @@ impl From<&'static str> for Column {
     }
 }
 
-/// A column that stays whole.
+/// A column that is always shown in full.
 pub fn col(name: &'static str) -> Column {
     Column::from(name)
 }
 
-/// A column that is shortened where there is no room.
+/// A column that is truncated if the table is too wide.
 pub fn cut(name: &'static str) -> Column {
     Column { name, kind: ColumnFit::Cut }
 }
 
-/// A column that stays whole, and can be missed where there is no room.
+/// A column that is never truncated, but is omitted if the table is too wide.
 pub fn spare(name: &'static str) -> Column {
     Column { name, kind: ColumnFit::Spare }
 }
 
-/// A column of sentences.
+/// A column that is word-wrapped if the table is too wide.
 pub fn wrap(name: &'static str) -> Column {
     Column { name, kind: ColumnFit::Wrap }
 }
@@ -126,7 +126,7 @@ pub fn wide(name: &'static str) -> Column {
     Column { name, kind: ColumnFit::Wide }
 }
 
-/// Columns that line up, without lines between them.
+/// A table with aligned columns and no borders.
 pub fn table<C: Into<Column>>(
     head: impl IntoIterator<Item = C>,
     rows: impl IntoIterator<Item = Vec<String>>,
@@ -138,7 +138,7 @@ pub fn table<C: Into<Column>>(
     }))
 }
 
-/// Names on the left, values on the right; what has no value is left out.
+/// Names on the left and values on the right. Pairs with an empty value are omitted.
 pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> Page {
     let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
     Page::of(Body::Pairs(pairs.map(|(name, value)| (name.to_owned(), value)).collect()))
@@ -164,18 +164,18 @@ impl Page {
         Page(vec![Part { title: String::new(), body, foot: String::new() }])
     }
 
-    /// Lines whose words go over several where there is no room, each behind its own indent.
+    /// Lines that are word-wrapped to the terminal's width, each keeping its own indent.
     pub fn sentences(text: impl Into<String>) -> Page {
         Page::of(Body::Sentences(text.into()))
     }
 
-    /// With another part below it.
+    /// Appends another page below this one.
     pub fn and(mut self, below: impl Into<Page>) -> Page {
         self.0.extend(below.into().0);
         self
     }
 
-    /// With a line right above its first part.
+    /// Sets the line directly above the first part.
     pub fn under(mut self, title: impl Into<String>) -> Page {
         if let Some(first) = self.0.first_mut() {
             first.title = title.into();
@@ -183,7 +183,7 @@ impl Page {
         self
     }
 
-    /// With a line right below its last part.
+    /// Sets the line directly below the last part.
     pub fn over(mut self, foot: impl Into<String>) -> Page {
         if let Some(last) = self.0.last_mut() {
             last.foot = foot.into();
@@ -191,7 +191,7 @@ impl Page {
         self
     }
 
-    /// With words in place of a table without rows.
+    /// Sets the text to print if the table has no rows.
     pub fn or(mut self, instead: &str) -> Page {
         if let Some(Body::Table(table)) = self.0.first_mut().map(|first| &mut first.body) {
             table.instead = instead.to_owned();
@@ -199,7 +199,7 @@ impl Page {
         self
     }
 
-    /// Edits the cells of tables and the values of pairs, except under the heading "principal": that id is for copying.
+    /// Edits the cells of tables and the values of pairs. It skips the heading "principal", because users copy that id.
     pub fn edit_values(&mut self, edit: impl Fn(&mut String)) {
         let edit = |heading: &str, value: &mut String| {
             if !heading.eq_ignore_ascii_case("principal") {
@@ -218,12 +218,12 @@ impl Page {
         }
     }
 
-    /// As a file shows it.
+    /// Renders the page without a width limit.
     pub fn plain(&self) -> String {
         self.laid_out(&PageOptions::default())
     }
 
-    /// As it was asked for. A column that is nowhere is said to be none.
+    /// Renders the page with these options. Fails if no table has all the requested columns.
     pub fn shown(&self, options: &PageOptions) -> Result<String, Failure> {
         if options.columns.is_empty() {
             return Ok(self.laid_out(options));
@@ -337,9 +337,9 @@ impl Table {
         table.grid(wrapped, options)
     }
 
-    /// Makes it fit, as far as what stays whole lets it: sentences are wrapped, then columns are cut from the right. When
-    /// that is not enough, the last that can be missed is left out. Says how broad the sentences may be, if they must be
-    /// told.
+    /// Shrinks the table to `max_width` where possible, by wrapping text and then truncating columns from the right. If
+    /// that would not be enough, it first omits optional columns from the right. Returns the index and width of the
+    /// column to wrap, if any.
     fn give_way(&mut self, max_width: usize, no_headers: bool) -> Option<(usize, usize)> {
         let mut broad = self.broad(no_headers);
         while needed(&self.least(&broad)) > max_width {
@@ -371,7 +371,7 @@ impl Table {
         wrapped
     }
 
-    /// How broad each column is.
+    /// The full width of each column.
     fn broad(&self, no_headers: bool) -> Vec<usize> {
         let broadest = |(at, column): (usize, &Column)| {
             let cells = self.rows.iter().filter_map(|row| row.get(at));
@@ -382,7 +382,7 @@ impl Table {
         self.head.iter().enumerate().map(broadest).collect()
     }
 
-    /// How narrow each can be made.
+    /// The minimum width of each column.
     fn least(&self, broad: &[usize]) -> Vec<usize> {
         let least = |(column, broad): (&Column, &usize)| match column.kind {
             ColumnFit::Whole | ColumnFit::Spare | ColumnFit::Wide => *broad,
@@ -424,7 +424,7 @@ fn finished(grid: &mut Grid, wrapped: Option<(usize, usize)>) -> String {
         Some(_) => ContentArrangement::Dynamic,
         None => ContentArrangement::Disabled,
     });
-    // Only the column that is told a width of its own is ever narrower than what is in it.
+    // Disable the overall limit, so that only the wrapped column is narrower than its content.
     grid.set_width(u16::MAX);
     for (at, column) in grid.column_iter_mut().enumerate() {
         column.set_padding((0, GAP as u16));
@@ -438,7 +438,7 @@ fn finished(grid: &mut Grid, wrapped: Option<(usize, usize)>) -> String {
     lines.join("\n")
 }
 
-/// A line in several, none broader than there is room, as far as its words let it; those below begin so far in.
+/// Word-wraps a line to `max_width`, without splitting words. Continuation lines are indented by `hang` spaces.
 pub fn folded(line: &str, max_width: usize, hang: usize) -> String {
     let hang = " ".repeat(hang);
     let mut lines = vec![String::new()];
@@ -455,7 +455,7 @@ pub fn folded(line: &str, max_width: usize, hang: usize) -> String {
     lines.join("\n")
 }
 
-/// As many letters of each line as there is room for, and `…` for the others.
+/// Truncates each line to `max_width`, ending it with `…`.
 pub fn shortened(text: &str, max_width: usize) -> String {
     let line = |line: &str| {
         if line.width() <= max_width {
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gets_everything_and_a_terminal_what_fits() {
+    fn only_terminal_output_is_truncated() {
         let plain = "\
 above
 
@@ -498,7 +498,7 @@ ID              DOMAINS
 t_0123456789ab  one.example,two.example,three.example
 t_1             -";
         assert_eq!(two().plain(), plain);
-        assert_eq!(two().shown(&with_width(Some(53))).unwrap(), plain, "it fits to the letter");
+        assert_eq!(two().shown(&with_width(Some(53))).unwrap(), plain, "it fits exactly");
         let narrow = two().shown(&with_width(Some(40))).unwrap();
         assert!(narrow.contains("t_0123456789ab  one.example,two.example…"), "{narrow}");
         assert!(narrow.lines().all(|line| line.width() <= 40), "{narrow}");
@@ -515,7 +515,7 @@ t_1             -";
     }
 
     #[test]
-    fn sentences_go_over_several_lines_and_stay_in_their_column() {
+    fn wrapped_text_stays_in_its_column() {
         let rows = [vec!["serving".to_owned(), "a b c d e f ".repeat(6)], vec!["x".into(), "y".into()]];
         let page = table([col("WHAT"), wrap("WHY")], rows);
         let text = page.shown(&with_width(Some(40))).unwrap();
@@ -526,19 +526,19 @@ t_1             -";
     }
 
     #[test]
-    fn what_can_be_missed_goes_before_what_is_copied_and_the_last_goes_first() {
+    fn optional_columns_are_omitted_from_the_right() {
         let rows = [["one", "two", "three", "a sentence of many words and more"].map(str::to_owned).to_vec()];
         let page = table([col("ID"), spare("GROUP"), spare("SCHEMA"), wrap("WHY")], rows);
         let heads = |width| page.shown(&with_width(Some(width))).unwrap().lines().next().unwrap().to_owned();
         assert_eq!(heads(54), "ID   GROUP  SCHEMA  WHY");
-        assert_eq!(heads(40), "ID   GROUP  SCHEMA  WHY", "the sentence gives way first");
+        assert_eq!(heads(40), "ID   GROUP  SCHEMA  WHY", "text is wrapped first");
         assert_eq!(heads(39), "ID   GROUP  WHY");
         assert_eq!(heads(25), "ID   WHY");
-        assert_eq!(heads(5), "ID   WHY", "what stays, stays");
+        assert_eq!(heads(5), "ID   WHY", "required columns are never omitted");
     }
 
     #[test]
-    fn columns_are_chosen_by_name_and_an_unknown_one_names_those_there_are() {
+    fn columns_are_chosen_by_name_and_an_unknown_name_lists_the_available_ones() {
         let of = |names: &[&str], no_headers| {
             two().shown(&PageOptions {
                 columns: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -565,7 +565,7 @@ t_1             -";
     }
 
     #[test]
-    fn words_stand_in_for_a_table_without_rows_but_not_for_a_program() {
+    fn an_empty_table_prints_its_placeholder_except_for_scripts() {
         let none = table(["A"], []).or("nothing");
         assert_eq!(none.plain(), "nothing");
         let bare = PageOptions { no_headers: true, ..PageOptions::default() };
@@ -574,7 +574,7 @@ t_1             -";
     }
 
     #[test]
-    fn a_sentence_goes_on_below_itself_and_its_words_stay_whole() {
+    fn wrapping_keeps_the_indent_and_does_not_split_words() {
         let text = "✓ one two three\n    four five six\n  averyveryverylongword end";
         let sentences = Page::sentences(text);
         let folded = "\
@@ -586,11 +586,11 @@ t_1             -";
     end";
         assert_eq!(sentences.shown(&with_width(Some(13))).unwrap(), folded);
         assert_eq!(sentences.shown(&with_width(Some(80))).unwrap(), text);
-        assert_eq!(sentences.plain(), text, "a file gets it whole");
+        assert_eq!(sentences.plain(), text, "plain output is not wrapped");
     }
 
     #[test]
-    fn broad_letters_count_twice() {
+    fn wide_characters_count_as_two_columns() {
         assert_eq!(shortened("日本語テキスト", 7), "日本語…");
         assert_eq!(shortened("short", 5), "short");
         assert_eq!(shortened("shorter", 5), "shor…");

@@ -85,7 +85,7 @@ pub struct Session {
     request_id: OnceLock<String>,
 }
 
-/// The registry, and the identity that is shown to it.
+/// The registry connection, and the identity that it uses.
 struct Connection {
     api: Api,
     credentials: Credentials,
@@ -94,7 +94,7 @@ struct Connection {
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Nobody waits longer, and gRPC has no words for some times that are.
+/// The longest duration that a flag accepts. gRPC cannot encode some longer timeouts.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl Session {
@@ -108,7 +108,7 @@ impl Session {
         }
     }
 
-    /// The registry, as the identity that is meant.
+    /// The registry client, with the selected identity.
     pub fn api(&self) -> Result<&Api, Failure> {
         match self.connection.get() {
             Some(connection) => Ok(&connection.api),
@@ -136,7 +136,7 @@ impl Session {
         }
     }
 
-    /// What was said beside the verb.
+    /// The global options.
     pub fn flags(&self) -> &GlobalArgs {
         &self.globals
     }
@@ -146,7 +146,7 @@ impl Session {
         &self.nodes
     }
 
-    /// A call, with the patience that was asked for.
+    /// Wraps a message in a request with the call timeout.
     pub fn ask<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.globals.timeout.unwrap_or(CALL_TIMEOUT));
@@ -160,19 +160,19 @@ impl Session {
         Ok(cluster.into_inner().cluster_version)
     }
 
-    /// How long an operation is waited for.
+    /// How long to wait for an operation.
     pub fn wait_timeout(&self) -> Duration {
         self.globals.timeout.unwrap_or(WAIT_TIMEOUT)
     }
 
-    /// Names this run's change: as asked for, or anew.
+    /// The id of this run's request: from `--request-id`, or generated once.
     pub fn request_id(&self) -> String {
         let given = || self.globals.request_id.clone();
         let id = self.request_id.get_or_init(|| given().unwrap_or_else(reeve_client::request_id));
         id.clone()
     }
 
-    /// The name of the change that was tried, if any.
+    /// The request id, if this run has used one.
     pub fn tried(&self) -> Option<&str> {
         self.request_id.get().map(String::as_str)
     }
@@ -201,7 +201,7 @@ impl Session {
         }
     }
 
-    /// How tables are looked at. Only a terminal has a width: elsewhere nothing is shortened.
+    /// The layout options for tables. Only a terminal has a width, so other output is never truncated.
     pub fn page_options(&self) -> PageOptions {
         let width = || terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0.into());
         PageOptions {
@@ -212,7 +212,7 @@ impl Session {
         }
     }
 
-    /// Writes a line of results. A reader that has gone away has seen enough.
+    /// Writes a line to standard output. A closed pipe is not an error.
     pub fn out(&self, line: &str) -> Result<(), Failure> {
         self.put(&format!("{line}\n")).map(drop)
     }
@@ -222,7 +222,7 @@ impl Session {
         self.put(&escape_on_terminal(text)).map(drop)
     }
 
-    /// Writes a piece of results as it is; says whether somebody still reads.
+    /// Writes text to standard output unchanged. Returns false if the reader has closed the pipe.
     pub fn put(&self, text: &str) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -232,29 +232,29 @@ impl Session {
         }
     }
 
-    /// Whether somebody looks on who would like to see how far it is.
+    /// Whether a user at a terminal should be shown progress.
     pub fn is_watched(&self) -> bool {
         !self.globals.quiet && io::stderr().is_terminal()
     }
 
-    /// Writes a message beside the results.
+    /// Writes a message to standard error, unless --quiet is set.
     pub fn say(&self, message: &str) {
         if !self.globals.quiet {
             self.complain(message);
         }
     }
 
-    /// Writes a message that even --quiet does not hold back.
+    /// Writes a message to standard error, even with --quiet.
     pub fn complain(&self, message: &str) {
         let message = match self.uses_colour() {
             true => printable_with_colours(message),
             false => printable_lines(message),
         };
-        // There is nowhere left to tell of a standard error that is closed.
+        // If standard error is closed, there is nowhere to report that.
         let _ = writeln!(io::stderr().lock(), "{message}");
     }
 
-    /// Dresses a word in a colour, where colours are welcome.
+    /// Colours the text, if colours are enabled.
     pub fn paint(&self, colour: Colour, text: &str) -> String {
         if !self.uses_colour() {
             return text.to_owned();
@@ -274,7 +274,7 @@ impl Session {
         Ok(Connection { api: Api::connect(&nodes, &credentials)?, credentials, files })
     }
 
-    /// A registry's client of its own, which outlives the certificate when that is a service's.
+    /// A separate registry client for long-running commands, and a future that keeps a service's certificate renewed.
     pub fn lasting(&self) -> Result<(Api, impl Future<Output = ()> + Send + 'static), Failure> {
         let (nodes, files) = self.identity()?;
         let credentials = load(&files)?;
@@ -282,7 +282,7 @@ impl Session {
         Ok((api.clone(), files.keep_fresh(api, credentials)))
     }
 
-    /// The nodes that are meant, and the identity to show them.
+    /// The selected nodes and credentials.
     pub fn endpoints(&self) -> Result<(Vec<String>, Credentials), Failure> {
         let (nodes, files) = self.identity()?;
         Ok((nodes, load(&files)?))
@@ -293,7 +293,7 @@ impl Session {
         Ok((meant.nodes, IdentityFiles::new(meant.cert, meant.key, meant.ca)))
     }
 
-    /// The nodes and files that are meant: what flags say stands above what the context says.
+    /// The selected nodes and identity files. Flags override the context's values.
     pub fn meant(&self) -> Result<context_file::Context, Failure> {
         let flags = &self.globals;
         let (nodes, ca, cert, key) = match (&flags.ca, &flags.cert, &flags.key) {
@@ -310,7 +310,7 @@ impl Session {
         Ok(context_file::Context { nodes, ca, cert, key })
     }
 
-    /// The context that is meant, and its name.
+    /// The selected context and its name.
     pub fn context(&self) -> Result<(String, context_file::Context), Failure> {
         let path = context_file::path()?;
         let mut contexts = Contexts::load(&path)?;
@@ -338,7 +338,7 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         Failure::new(Exit::Auth, "your certificate cannot be used", why).fix(fix)
     };
     let credentials = files.credentials().map_err(|error| unusable(error.to_string()))?;
-    // A node would only hang up.
+    // Check the validity period here, because a node would only close the connection.
     let (now, from, to) = (SystemTime::now(), credentials.not_before(), credentials.not_after());
     match now {
         now if now >= to && matches!(credentials.spiffe().kind(), reeve_pki::Kind::Sso(_)) => {

@@ -25,7 +25,7 @@ impl Session {
         }
     }
 
-    /// Fetched once, when the first person is printed. Printing is synchronous, so this blocks.
+    /// People's names, fetched when the first person is printed. Printing is synchronous, so this blocks.
     fn people(&self) -> Option<&People> {
         let connection = self.connection.get()?;
         let runtime = Handle::try_current().ok()?;

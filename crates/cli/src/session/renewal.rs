@@ -10,9 +10,9 @@ use reeve_pki::ca::CLI_RENEWS_AFTER;
 use crate::failure::Failure;
 use crate::output::time;
 
-/// The command's result is already printed, and the next command tries again.
+/// Short, because the command's result is already printed and the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// People's certificates from before the CLI renewed them last this long. They are exchanged early.
+/// The lifetime of people's certificates that were issued before the CLI could renew them. These are renewed early.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
@@ -20,7 +20,7 @@ const TRIES: usize = 4;
 /// Renews if that is due. The error is a warning for the user.
 pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
     let expires = credentials.not_after();
-    // Nodes and agents have calls of their own for this.
+    // Nodes and agents renew through other calls.
     let is_renewable = matches!(credentials.spiffe().kind(), Kind::Person(_) | Kind::Service(_));
     if !is_renewable || !is_due(credentials.issued(), expires, SystemTime::now()) {
         return Ok(());

@@ -126,17 +126,17 @@ impl Show for Alert {
     }
 }
 
-/// What is wrong in the fleet, or was.
+/// A list of open and resolved alerts.
 #[derive(Debug, Default, Serialize)]
 pub struct Alerts {
     pub alerts: Vec<Alert>,
-    /// Unset behind a change.
+    /// `None` in the output of a command that changes an alert.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub freshness: Option<Freshness>,
 }
 
 impl Alerts {
-    /// What is open before what is over, the critical before the warnings, and the oldest first.
+    /// Sorts open alerts before resolved ones, then critical alerts before warnings, then oldest first.
     pub fn sort(&mut self) {
         let rank = |alert: &Alert| (!alert.is_open(), alert.severity != "critical");
         self.alerts.sort_by(|one, other| {

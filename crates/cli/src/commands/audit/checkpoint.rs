@@ -111,7 +111,7 @@ pub async fn save(args: Save, session: &Session) -> Result<(), Failure> {
     session.print(&Shown::from(&signed))
 }
 
-/// An earlier checkpoint is evidence, so none is replaced.
+/// Writes a checkpoint to a new file. An earlier checkpoint is evidence, so it is never overwritten.
 pub(super) fn write_new(path: &Path, signed: &Signed, session: &Session) -> Result<(), Failure> {
     let written = File::create_new(path).and_then(|mut file| {
         file.write_all(&signed.bytes)?;
@@ -172,7 +172,7 @@ struct Status {
 struct Store {
     name: String,
     url: String,
-    /// `None`: it was removed from the registry.
+    /// `None` if the store was removed from the registry.
     region: Option<String>,
     for_fleet: bool,
     for_region: Option<String>,

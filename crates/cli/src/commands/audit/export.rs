@@ -13,18 +13,19 @@ use super::Summary;
 use crate::failure::Failure;
 use crate::files;
 
-/// A node with a hole in its archive, or one that died: another is asked from where the last one ended.
+/// Attempts without progress before the export fails. If a node dies or has a gap in its archive, the export resumes on
+/// another node.
 const ATTEMPTS_MAX: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Why there is no export.
+/// Why an export failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     #[error(transparent)]
     Call(#[from] reeve_client::Error),
     #[error("writing {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
-    /// The records that came are not the ones up to the head.
+    /// The records that the registry sent do not match the shard's chain head.
     #[error("shard {shard}: {why}")]
     Answer { shard: String, why: String },
 }
@@ -38,7 +39,7 @@ impl From<ExportError> for Failure {
     }
 }
 
-/// Writes an export. A file of this name appears only when it is whole.
+/// Writes an export to a temporary file, and renames it to `path` once it is complete.
 pub async fn file(api: &Api, path: &Path) -> Result<Summary, ExportError> {
     let destination = files::replacement_path(path).map_err(|source| wrote(path, source))?;
     let is_export = |content: &[u8]| {
@@ -52,7 +53,7 @@ pub async fn file(api: &Api, path: &Path) -> Result<Summary, ExportError> {
     let part = PathBuf::from(part);
     let summary = write_all(api, &part).await;
     if summary.is_err() {
-        // What stopped the export is worth more than what may stop the cleaning up.
+        // Report the export's error, even if the cleanup fails too.
         let _ = fs::remove_file(&part);
     }
     let summary = summary?;
@@ -77,7 +78,7 @@ async fn write_all(api: &Api, path: &Path) -> Result<Summary, ExportError> {
     Ok(Summary { shards: heads.len(), records, heads })
 }
 
-/// The shards that have records, in the order of their names.
+/// The chain head of each shard that has records, sorted by shard name.
 async fn heads(api: &Api) -> Result<Vec<(String, Head)>, ExportError> {
     let request = v1::ListShardsRequest {
         read: Some(v1::ReadLevel { level: Some(v1::read_level::Level::Linearizable(Default::default())) }),
@@ -162,7 +163,7 @@ async fn write_stream(
     Ok(())
 }
 
-/// A record as the domain knows it.
+/// Converts a record from its wire type to its domain type.
 pub fn record_of(record: v1::AuditRecord) -> Result<Record, ExportError> {
     let hash = |bytes| hash(&record.shard, bytes);
     Ok(Record {

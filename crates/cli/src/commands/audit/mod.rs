@@ -20,12 +20,12 @@ use crate::failure::Failure;
 use crate::output::{self, Page, Show};
 use crate::session::Session;
 
-/// What an export holds.
+/// The shards, record count and chain heads of an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub shards: usize,
     pub records: u64,
-    /// In the order of the shards' names. Keep them elsewhere: nobody can make another chain that ends in them.
+    /// Sorted by shard name. Store them apart from the export: a modified chain cannot have the same head.
     pub heads: Vec<(String, Head)>,
 }
 

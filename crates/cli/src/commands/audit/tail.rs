@@ -77,7 +77,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     follow(session, shard, next).await
 }
 
-/// The newest records, and at least one: it shows where following starts.
+/// Fetches the newest records. It asks for at least one, because `--follow` continues after the last one.
 async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<Entry>, Failure> {
     let newest = limit.max(1);
     let request = v1::TailRecordsRequest { shard: shard.to_owned(), newest, ..Default::default() };
@@ -111,7 +111,7 @@ async fn follow(session: &Session, shard: String, mut next: u64) -> Result<(), F
 enum StreamEnd {
     Call(reeve_client::Error),
     Failure(Failure),
-    /// Whoever read it has seen enough.
+    /// The reader of standard output has closed the pipe.
     Unread,
 }
 
@@ -137,7 +137,7 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), St
     Ok(())
 }
 
-/// Writes a record; says whether somebody still reads.
+/// Prints a record. Returns false if the reader of standard output has closed the pipe.
 fn tell(session: &Session, mut entry: Entry) -> Result<bool, Failure> {
     let text = match session.form() {
         OutputFormat::Json | OutputFormat::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),

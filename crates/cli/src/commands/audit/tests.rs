@@ -55,13 +55,13 @@ fn export() -> Vec<u8> {
 }
 
 #[test]
-fn an_untouched_export_is_whole() {
+fn an_unmodified_export_verifies() {
     let summary = check(&export()).unwrap();
     assert_eq!((summary.records, summary.shards, summary.heads.len()), (6, 2, 2));
 }
 
 #[test]
-fn a_file_is_read_and_a_missing_one_is_named() {
+fn a_file_is_verified_and_a_missing_file_is_named_in_the_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("audit.jsonl");
     let error = verify::file(&path, None).unwrap_err().to_string();
@@ -71,7 +71,7 @@ fn a_file_is_read_and_a_missing_one_is_named() {
 }
 
 #[test]
-fn the_place_is_named() {
+fn an_error_names_the_line() {
     let text = String::from_utf8(export()).unwrap();
     let odd = text.replacen("\"sequence\":2", "\"sequence\":4", 1);
     let error = check(odd.as_bytes()).unwrap_err().to_string();
@@ -94,7 +94,7 @@ fn any_flipped_byte_is_found() {
 }
 
 #[test]
-fn a_line_left_out_doubled_or_cut_off_is_found() {
+fn a_missing_duplicated_or_truncated_line_is_detected() {
     let whole = export();
     let lines: Vec<&[u8]> = whole.split_inclusive(|b| *b == b'\n').collect();
     for at in 0..lines.len() {

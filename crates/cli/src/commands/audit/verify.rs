@@ -15,17 +15,17 @@ use reeve_domain::audit::{ChainBreak, Head, Verifier};
 
 use super::Summary;
 
-/// What is wrong with an export, and where.
+/// Why an export failed verification, and at which line.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     /// The file cannot be read.
     #[error("reading {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    /// A line is not what an export writes there.
+    /// A line is malformed or out of place.
     #[error("line {line}, after {after}: {why}")]
     Line {
         line: u64,
-        /// The last thing that was right, for example "shard fleet record 7".
+        /// The last valid item, for example "shard fleet record 7".
         after: String,
         why: String,
     },
@@ -37,7 +37,7 @@ pub enum VerifyError {
     Checkpoint { shard: String, why: String },
 }
 
-/// Checks every byte of an export, and that it holds the heads of the checkpoint.
+/// Verifies every byte of an export, and that its chains contain the checkpoint's heads.
 pub fn file(path: &Path, own: Option<&Checkpoint>) -> Result<Summary, VerifyError> {
     let opened = File::open(path).map_err(|source| unread(path, source))?;
     lines(BufReader::new(opened), path, own)
@@ -104,7 +104,7 @@ impl ExportVerifier<'_> {
         }
     }
 
-    /// Moves on to a record's shard: shards stand in the order of their names, each in one piece.
+    /// Switches to a record's shard. Shards must be sorted by name, and each shard's records must be contiguous.
     fn enter(&mut self, shard: &str) -> Result<(), VerifyError> {
         match &self.current {
             Some((current, _)) if current == shard => return Ok(()),

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Problems that are listed as text. JSON has all.
+/// The most problems that the text output lists. The JSON output has all of them.
 const LISTED_MAX: usize = 20;
 
 /// Verify an export or the audit store, offline
@@ -138,7 +138,7 @@ fn open(source: &Path, bucket: &Bucket) -> Result<Store, Failure> {
     let url = store::url_of(&source.to_string_lossy())?;
     let location = Location::parse(&url).map_err(|why| Failure::usage("the store's URL is invalid", why))?;
     let (options, keys) = match &location {
-        // Opening would create it.
+        // Opening the store would create a missing folder.
         Location::Folder(path) if !path.is_dir() => return Err(unreadable(source, "it is not a folder")),
         Location::Folder(_) => Default::default(),
         Location::Bucket { .. } => bucket.to_wire()?,

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::output::page::shortened;
 use crate::output::{Page, Show, col, cut, lines, table, to_the_second};
 
-/// What a record says, without its bytes.
+/// The decoded fields of an audit record.
 #[derive(Clone, Debug, Serialize)]
 pub struct Entry {
     pub shard: String,
@@ -25,7 +25,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Reads a record's bytes.
+    /// Decodes a record.
     pub fn of(record: &Record) -> Result<Entry, Failure> {
         let shown = decode(&record.canonical).map_err(|error| {
             let what = format!("record {} of shard {} cannot be read", record.sequence, record.shard);
@@ -49,7 +49,7 @@ impl Entry {
         })
     }
 
-    /// Whose it is: the cluster of a name is the one that was asked.
+    /// Removes `spiffe://CLUSTER/` from a name, since every record is from the same cluster.
     fn known(name: &str) -> String {
         match name.split_once("spiffe://") {
             Some((before, id)) => format!("{before}{}", id.split_once('/').map_or(id, |(_, own)| own)),
@@ -69,7 +69,7 @@ impl Entry {
         ]
     }
 
-    /// One line, for a log that is followed; no broader than a terminal, when it is one.
+    /// Formats the record as one line for `--follow`, truncated to `width` if that is set.
     pub fn line(&self, width: Option<usize>) -> String {
         let line = format!(
             "{:<4}  {:<20}  {:<14}  {:<21}  {:<7}  {}  {}",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_told_in_a_line() {
+    fn a_record_is_printed_as_one_line() {
         let entry = Entry::of(&record()).unwrap();
         let expected = "\
 #  TIME                  ACTION         RESOURCE               OUTCOME  ACTOR  REASON
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_named_without_the_cluster_that_was_asked() {
+    fn principals_are_shown_without_the_cluster_name() {
         for (name, shown) in [
             ("spiffe://hospital/agent/vn-1", "agent/vn-1"),
             ("principal/spiffe://hospital/person/ann", "principal/person/ann"),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_record_are_said_to_be_none() {
+    fn an_undecodable_record_is_an_error() {
         let mut odd = record();
         odd.canonical.push(0);
         let failure = Entry::of(&odd).unwrap_err().to_string();

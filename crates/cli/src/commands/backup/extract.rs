@@ -53,16 +53,16 @@ struct Found {
     manifest: Manifest,
 }
 
-/// What was found of one tenant.
+/// The result of a search for backups in a store.
 #[derive(Default)]
 struct Search {
     backups: Vec<Found>,
     warnings: Vec<String>,
-    /// The store has no key of the tenant.
+    /// The store has no key for the tenant.
     has_no_key: bool,
     /// The root key does not open the tenant's key.
     is_locked: bool,
-    /// Why not, if the key's ring says what would.
+    /// The error from opening the tenant's key, if it names the key or provider that is needed.
     needs: Option<String>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> 
     store::open(&location, &options, keys.as_ref()).map_err(unreadable)
 }
 
-/// The backups of one tenant or of all, by slug and then newest first. Warns of what cannot be read.
+/// Lists the backups of one tenant or of all tenants, by slug and then newest first. Warns about unreadable ones.
 async fn search(
     session: &Session,
     store: &Store,
@@ -171,7 +171,7 @@ async fn search_tenant(
     let repository = keys.others.iter().fold(repository, |repository, key| repository.with_other_key(key));
     for id in repository.backups().await? {
         match repository.find(&id).await {
-            // A slug never changes, so one manifest tells whose backups these are.
+            // A slug never changes, so one manifest is enough to identify the tenant.
             Ok(Some(manifest))
                 if wanted.is_some_and(|name| name != manifest.slug && name != tenant.as_str()) =>
             {
@@ -231,7 +231,7 @@ struct Listed {
     tenant_id: String,
     id: String,
     data_time: String,
-    /// It was made from the WAL archive for a restore, and `latest` never means it.
+    /// The backup was made from the WAL archive for a point-in-time restore. `latest` never selects it.
     point_in_time: bool,
     rows: u64,
     dump_bytes: u64,

@@ -146,7 +146,7 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }
 
-/// A tenant's store, last backup and replaced databases. It is empty if the registry is from before backups.
+/// A tenant's store, last backup and replaced databases. Empty if the registry is too old to support backups.
 pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
     let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
     match session.api()?.backups().list_backups(session.ask(request)).await {

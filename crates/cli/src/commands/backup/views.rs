@@ -16,12 +16,12 @@ pub struct Store {
     url: String,
     endpoint: String,
     pitr_days: u32,
-    /// It receives its region's new backups.
+    /// Whether its region's new backups go to this store.
     current: bool,
     backups: u64,
     size_bytes: u64,
     create_time: String,
-    /// Set if it gets a copy of another store.
+    /// Set if this store is a copy of another store.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<StoreCopy>,
 }
@@ -213,7 +213,7 @@ pub struct Backup {
     owner_id: String,
     data_time: String,
     verify_time: String,
-    /// When a drill last restored it. Empty: it has only been read back, or has failed to load since.
+    /// When a drill last restored it. Empty if no drill has, or if it has failed to load since.
     drill_time: String,
     /// When it failed to load, if that was the last attempt.
     load_failure_time: String,
@@ -223,7 +223,7 @@ pub struct Backup {
     schema_version: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     schema_version_name: String,
-    /// Empty: it is about to expire.
+    /// Why it is retained. Empty if it is about to expire.
     kept_as: String,
 }
 
@@ -250,7 +250,7 @@ impl From<v1::Backup> for Backup {
 }
 
 impl Backup {
-    /// How far it has been checked. JSON has "verified" for each of the first three.
+    /// How thoroughly the backup was verified. The JSON output has the state "verified" for the first three cases.
     fn checked(&self) -> String {
         match self.state.as_str() {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
@@ -292,10 +292,10 @@ pub struct Summary {
     tenant_id: String,
     pub slug: String,
     policy: Policy,
-    /// False: it follows the fleet's default.
+    /// False if the tenant follows the fleet's default policy.
     own_policy: bool,
     legal_hold: bool,
-    /// Empty: none of its regions has one.
+    /// Empty if none of the tenant's regions has a store.
     store: String,
     backup_count: u32,
     size_bytes: u64,
@@ -316,10 +316,11 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// After the last report of an archive that is no longer written. Only a restore finds out whether it holds them.
+    /// Times after the last report of an archive that is no longer written. Only a restore shows whether the archive
+    /// covers them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
-    /// Why the last range does not reach the present. Empty: it does.
+    /// Why the last range does not reach the present. Empty if it does.
     closed_reason: String,
     #[serde(skip)]
     text: String,
@@ -351,7 +352,7 @@ struct Drill {
     backup_id: String,
     time: String,
     took_ms: Option<u64>,
-    /// Empty: it passed.
+    /// Empty if it passed.
     error: String,
 }
 
@@ -512,7 +513,7 @@ impl Show for Backups {
     }
 }
 
-/// How well each tenant is protected.
+/// The backup status of each tenant.
 #[derive(Serialize)]
 pub struct Summaries {
     pub tenants: Vec<Summary>,
@@ -572,7 +573,7 @@ fn every(ms: u64) -> String {
     }
 }
 
-/// A duration as its flag takes it, in the largest unit that divides it.
+/// Formats a duration in the syntax of the flags, in the largest unit that divides it.
 fn exact(ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     let (size, unit) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));

@@ -4,7 +4,7 @@ use reeve_client::v1::{RestoreWindow, TimeRange};
 
 use crate::output::{time, to_the_second};
 
-/// In one line. Times are rounded inwards, so that each one shown can be restored.
+/// Describes the window in one line. Times are rounded inwards, so that each time shown can be restored.
 pub(crate) fn describe(window: &RestoreWindow) -> String {
     let is_open = window.closed_reason.is_empty();
     let last = window.ranges.len().saturating_sub(1);

@@ -24,7 +24,7 @@ pub struct ConnectArgs {
     rounds: usize,
 }
 
-/// What came of it.
+/// The results of the benchmark.
 #[derive(Debug, Serialize)]
 pub struct Report {
     tenants: usize,
@@ -39,7 +39,7 @@ impl Show for Report {
     }
 }
 
-/// Comes in everywhere, then goes around.
+/// Connects to each tenant once, then queries the tenants in turn for the given number of rounds.
 pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure> {
     let (nodes, credentials) = session.endpoints()?;
     let fleet = |watch| {
@@ -59,7 +59,7 @@ pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure
     }
     asking.close().await;
 
-    // From here on as a service does it: what it knows is kept fresh by a watch.
+    // From here on, work as a service does: with a cache that a watch keeps current.
     let fleet = fleet(true)?;
     fleet.ready().await?;
     let [mut password, mut inside, mut first, mut second] = [(); 4].map(|()| Tally::default());

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::output::{Page, table};
 
-/// How long one part took.
+/// The latency quantiles of one phase.
 #[derive(Debug, Serialize)]
 pub(super) struct Row {
     pub(super) part: String,
@@ -31,7 +31,7 @@ impl Row {
     }
 }
 
-/// Rows that line up, under a word for what they are of.
+/// Lays out the rows as a table. `what` is the heading of the first column.
 pub(super) fn shown(what: &'static str, rows: &[Row]) -> Page {
     let row = |row: &Row| {
         let times = [row.p50_ms, row.p95_ms, row.p99_ms, row.max_ms].map(written);
@@ -55,7 +55,7 @@ fn label(part: &str) -> &str {
     }
 }
 
-/// With as many digits as say something.
+/// Formats milliseconds, with two decimals below 10 ms.
 fn written(ms: f64) -> String {
     match ms < 10.0 {
         true => format!("{ms:.2} ms"),
@@ -63,7 +63,7 @@ fn written(ms: f64) -> String {
     }
 }
 
-/// Writes down how long something took that went well.
+/// Records the duration of a successful call.
 pub(super) fn note(tally: &mut Tally, took: Duration) {
     tally.note(Duration::ZERO, took, Ok(()));
 }

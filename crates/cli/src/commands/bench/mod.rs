@@ -17,9 +17,9 @@ use self::report::{Report, Settings};
 use crate::failure::{Exit, Failure};
 use crate::session::{Session, duration};
 
-/// Calls that one connection carries well; HTTP/2 servers allow 200 at a time.
+/// Concurrent calls per connection. HTTP/2 servers allow 200 at a time.
 const PER_CONNECTION: usize = 100;
-/// Changes of one run unless told otherwise: each is in the audit log for ever, and its id is remembered for a day.
+/// The default limit on writes per run. Each write stays in the audit log, and its request id is kept for a day.
 const CHANGES_MAX: u64 = 20_000;
 
 /// Measure throughput and latency
@@ -117,7 +117,7 @@ struct Span {
 }
 
 impl Span {
-    /// As many as were asked for, or as it takes.
+    /// The requested number of connections, or else enough for every node and for the concurrent calls.
     fn connections(&self, nodes: usize, per_connection: usize) -> usize {
         self.connections.unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
     }
@@ -228,7 +228,7 @@ async fn empty(target: &Target, options: &Options) -> Result<Report, Failure> {
     Ok(Report::of(settings, &tally))
 }
 
-/// Without a tenant there is nothing to ask for.
+/// Fails if there is no tenant to benchmark.
 fn some<T>(tenants: Vec<T>) -> Result<Vec<T>, Failure> {
     if tenants.is_empty() {
         let why = "no active tenant exists, or none is visible to you";
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_gets_a_connection_and_none_carries_too_much() {
+    fn default_connection_count_covers_every_node_and_the_concurrency() {
         let span = |connections| Span { connections, seconds: 1, warm_up: Duration::ZERO };
         assert_eq!(span(None).connections(3, 64), 3);
         assert_eq!(span(None).connections(3, 1_000), 10);

@@ -1,6 +1,6 @@
 //! `reeve bench onboard`: creates and deletes tenants, and times the operations, their steps and queueing.
 //!
-//! Times are those of the registry's log, in milliseconds: from the order to the end, as everybody sees them.
+//! Times come from the registry's log, in milliseconds, and run from an operation's creation to its end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,14 +20,14 @@ use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 
-/// One question for the end of an operation; asked again until it has ended.
+/// The timeout of one `WaitOperation` call. The call is repeated until the operation has ended.
 const ASK: Duration = Duration::from_secs(30);
-/// A registry that cannot be asked is asked again, up to this.
+/// How long `WaitOperation` is retried while the registry is unavailable.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(500);
-/// An order has a request id: it is said again until it is taken, or so long.
+/// The timeout of a create or delete request. It has a request id, so the client retries it until then.
 const ORDER: Duration = Duration::from_secs(60);
-/// Steps whose time is the schema's own.
+/// The steps whose duration depends on the schema, not on Reeve.
 const SCHEMA: [&str; 2] = ["migrate", "seed"];
 
 /// How many, and where.
@@ -50,7 +50,7 @@ pub struct OnboardArgs {
     keep: bool,
 }
 
-/// What came of it.
+/// The results of the benchmark.
 #[derive(Debug, Serialize)]
 pub struct Report {
     what: &'static str,
@@ -71,7 +71,7 @@ struct OperationStats {
 }
 
 impl Report {
-    /// Why nothing came of it, if nothing did.
+    /// The most frequent error and its count, if any operation failed.
     pub fn worst_error(&self) -> Option<String> {
         let failed = self.kinds.iter().flat_map(|kind| &kind.errors);
         let worst = failed.max_by_key(|(_, times)| **times);
@@ -96,10 +96,10 @@ impl Show for Report {
     }
 }
 
-/// Brings them in and takes them out again.
+/// Creates the tenants, and then deletes them unless `--keep` is given.
 pub async fn run(plan: OnboardArgs, session: &Session) -> Result<Report, Failure> {
     let api = session.api()?;
-    // Nobody else's name, and found again when this is interrupted.
+    // A suffix per run keeps the slugs unique, and lets the user find the tenants after an interruption.
     let run = reeve_client::request_id().replace('-', "");
     let run = &run[run.len().saturating_sub(8)..];
     let slugs: Vec<String> = (0..plan.tenants).map(|n| format!("bench-{run}-{n}")).collect();
@@ -168,13 +168,13 @@ impl OperationStats {
     }
 }
 
-/// What an operation's own times say.
+/// Durations computed from an operation's timestamps.
 #[derive(Debug, PartialEq, Eq)]
 struct OperationTimes {
     whole: Duration,
-    /// Of it the schema's own.
+    /// The part of the total that the `SCHEMA` steps took.
     schema: Duration,
-    /// From the order to the first step.
+    /// From the operation's creation to its first step.
     waited: Duration,
     steps: Vec<(String, Duration)>,
 }
@@ -225,7 +225,7 @@ async fn offboard(api: &Api, slug: &str) -> Result<v1::Operation, String> {
         request_id: reeve_client::request_id(),
         tenant: slug.to_owned(),
         confirm: slug.to_owned(),
-        // A backup would list the tenant for a year, and is not what is measured.
+        // A final backup would keep the tenant listed for a year, and is not part of the benchmark.
         skip_backup: true,
         ..Default::default()
     };
@@ -240,7 +240,7 @@ fn patiently<T>(order: T) -> Request<T> {
     request
 }
 
-/// Done, or why not.
+/// Waits for an operation. Returns it if it succeeded, and otherwise the reason.
 async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operation, String> {
     let id = operation.map(|operation| operation.id).ok_or("NO_OPERATION")?;
     let until = Instant::now() + TIMEOUT;
@@ -250,8 +250,8 @@ async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operat
             timeout: prost_types::Duration::try_from(ASK).ok(),
         };
         let answer = match api.operations().wait_operation(request).await {
-            // It says nothing of the operation, whose times are the registry's own: to give up here would begin one more
-            // than may be under way.
+            // Retry after a transient error: the operation is still running, and the registry records its times. Giving
+            // up would start the next operation and exceed the concurrency limit.
             Err(status) if is_passing(&status) && Instant::now() < until => {
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operations_time_is_told_apart_from_its_schemas_and_from_its_waiting() {
+    fn schema_time_and_queue_time_are_reported_separately() {
         let ms = Duration::from_millis;
         let times = OperationTimes::of(&operation());
         assert_eq!((times.whole, times.schema, times.waited), (ms(1_900), ms(1_100), ms(500)));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_counted_by_its_reason_and_has_no_time() {
+    fn failed_operations_are_counted_by_reason_and_not_timed() {
         let ended = vec![Ok(operation()), Err("NO_CAPACITY".to_owned()), Err("NO_CAPACITY".to_owned())];
         let kind = OperationStats::of("ONBOARD", Duration::from_secs(2), ended);
         assert_eq!(kind.errors["NO_CAPACITY"], 2);

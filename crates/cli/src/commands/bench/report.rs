@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, pairs};
 
-/// What was run.
+/// The settings of the run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Settings {
     pub what: &'static str,
@@ -24,7 +24,7 @@ pub struct Settings {
     pub seconds: u64,
 }
 
-/// What came of it.
+/// The results of the run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     #[serde(flatten)]
@@ -35,7 +35,7 @@ pub struct Report {
     pub p99_ms: f64,
     pub p999_ms: f64,
     pub max_ms: f64,
-    /// Of watchers: from the call of the change, not from its acknowledgement.
+    /// Only for watchers: the latency measured from when the change was sent, not from when it was acknowledged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from_call_p99_ms: Option<f64>,
     pub errors: BTreeMap<String, u64>,
@@ -56,7 +56,7 @@ impl Report {
         }
     }
 
-    /// The reason that most failures had.
+    /// The most frequent error and its count.
     pub fn worst_error(&self) -> Option<String> {
         let worst = self.errors.iter().max_by_key(|(_, times)| **times);
         worst.map(|(reason, times)| format!("{reason}, {times} times"))
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_counts_the_good_and_names_the_bad() {
+    fn a_report_counts_successes_and_lists_errors() {
         let settings = Settings {
             what: "resolve",
             level: Some("bounded"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_reported_of_nothing() {
+    fn an_empty_run_reports_zeros() {
         let report = Report::of(Settings::default(), &Tally::default());
         assert_eq!((report.count, report.per_second, report.max_ms), (0, 0.0, 0.0));
         assert_eq!(report.worst_error(), None);

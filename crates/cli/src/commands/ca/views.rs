@@ -12,7 +12,7 @@ const FINGERPRINT_CHARS: usize = 16;
 pub struct Status {
     stage: String,
     ready: bool,
-    /// The one that issues is first.
+    /// The root that issues certificates comes first.
     roots: Vec<Certificate>,
     issuing: Certificate,
     renews: Option<String>,

@@ -80,7 +80,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     if stream.state() == StreamState::Refused {
         return Err(refused(session, stream).await);
     }
-    // The stream exists whatever ended the wait, and its secret is never shown again.
+    // Print the result even if the wait failed: the stream exists, and its secret is never shown again.
     session.print(&WithSecret { stream: Stream::from(stream), signing_secret: response.signing_secret })?;
     let members = waited?;
     let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
@@ -94,10 +94,10 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Keeps `stream` current until it is refused, or no tenant's check is outstanding. Returns its tenants' streams.
+/// Polls and updates `stream` until it is refused or all its tenants are checked. Returns the tenants' streams.
 async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
     loop {
-        // The members are read first, so that a refusal which has removed them is seen.
+        // Read the members before the stream, so that a refusal that has removed them is noticed.
         let is_channel = !stream.channel.is_empty();
         let mut members = match is_channel {
             true => list(session, "", &stream.id).await?,
@@ -116,7 +116,7 @@ async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec
     }
 }
 
-/// A stream that the registry holds back is checked only when it runs.
+/// Whether to stop waiting for a stream. A paused or stopped stream is not checked until it runs.
 fn is_settled(stream: &v1::Stream) -> bool {
     stream.accepted || matches!(stream.state(), StreamState::Paused | StreamState::Stopped)
 }
@@ -126,7 +126,8 @@ fn not_checked(exit: Exit, id: &str) -> Failure {
     Failure::new(exit, format!("stopped waiting for stream {id}"), why).fix(format!("reeve cdc status {id}"))
 }
 
-/// The registry has removed a refused stream, unless it is a channel's and another tenant was accepted first.
+/// The error for a refused stream. The registry has already removed the stream, unless it is a channel's stream and
+/// another tenant was accepted first.
 async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     let (id, why) = (&stream.id, stream.detail);
     if stream.channel.is_empty() {

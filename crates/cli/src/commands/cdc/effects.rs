@@ -1,4 +1,4 @@
-//! What a command would do to change streams, as clauses for the sentence of its dry run.
+//! Describes how a command would affect change streams, for the message of its dry run.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,14 @@ use crate::commands::tenant;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// A clause names so many streams, and counts the rest.
+/// The most streams that a clause names. The rest are counted.
 const NAMED_MAX: usize = 3;
 
 /// What happens to the tenants.
 pub enum Change<'a> {
-    /// Each tenant, by id or slug, goes to a group. That is empty if it is not known yet.
+    /// Pairs of a tenant's id or slug and its target group. The group is empty if it is not known yet.
     Move(Vec<(&'a str, &'a str)>),
-    /// Its database is replaced in its group.
+    /// This tenant's database is replaced within its group.
     Restore(&'a str),
     Delete(&'a str),
     SetChannel {
@@ -25,7 +25,7 @@ pub enum Change<'a> {
         channel: &'a str,
     },
     Migrate(&'a str),
-    /// Of a channel.
+    /// A rollout on this channel.
     Rollout(&'a str),
 }
 
@@ -114,7 +114,7 @@ fn migration(streams: &[&v1::Stream]) -> Vec<String> {
     clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
 }
 
-/// Whether a group must restart before it can run streams. `None` if it need not.
+/// A clause saying that the group must, or may have to, restart before it can run streams. `None` if it need not.
 async fn restart(session: &Session, group: &str) -> Option<String> {
     let levels = wal_levels(session, group).await.unwrap_or_default();
     if levels.iter().flatten().any(|level| level != "logical") {
@@ -127,7 +127,7 @@ async fn restart(session: &Session, group: &str) -> Option<String> {
         .then(|| format!("whether {target} needs a restart for wal_level = logical was not checked"))
 }
 
-/// For each member, the level that it runs with, if its agent reports it.
+/// Each member's running `wal_level`, if its agent reports it.
 async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>>, Failure> {
     let request = session.ask(v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() });
     let response = session.api()?.groups().get_group_config(request).await?;

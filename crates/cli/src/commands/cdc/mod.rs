@@ -18,7 +18,7 @@ use crate::session::Session;
 
 /// How often a command asks whether the agents have checked the tables.
 const POLL: Duration = Duration::from_millis(250);
-/// A stream that has waited so long counts as down.
+/// A stream that has waited this long counts as down.
 const WAITING_SECONDS_MAX: u64 = 60;
 
 #[derive(Debug, Args)]

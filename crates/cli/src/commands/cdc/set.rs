@@ -115,7 +115,7 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         let what = format!("stream {id} was not edited, and goes on as before");
         return Err(Failure::new(Exit::Conflict, what, stream.edit_error));
     }
-    // The edit may still take effect whatever ended the wait, and its secret is never shown again.
+    // Print the result even if the wait failed: the edit may still take effect, and its secret is never shown again.
     session.print(&WithSecret {
         stream: Stream::from(stream.clone()),
         signing_secret: response.signing_secret,
@@ -133,7 +133,7 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Unlike `create`, it takes the URL from the environment only on request: every edit would change the sink otherwise.
+/// Reads `REEVE_SINK_URL` only for `--to -`, unlike `create`. Otherwise every edit would change the sink.
 fn sink_url(given: Option<String>) -> Result<String, Failure> {
     let url = match given.as_deref() {
         None => return Ok(String::new()),
@@ -153,7 +153,7 @@ fn overlap(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Keeps `stream` current until the edit has taken effect or is refused.
+/// Polls and updates `stream` until the edit has taken effect or is refused.
 async fn until_checked(session: &Session, stream: &mut v1::Stream, edit: u64) -> Result<(), Failure> {
     while stream.pending_edit == edit {
         tokio::time::sleep(POLL).await;

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::output::{self, Page, Show, bytes, col, cut, pairs, plain, table, time, to_the_second, wide};
 
-/// A page names so many of a stream's tables, and counts the rest.
+/// The most tables that are named for a stream. The rest are counted.
 const TABLES_SHOWN_MAX: usize = 10;
 
 #[derive(Serialize)]
@@ -48,7 +48,7 @@ pub(super) struct Streams {
 pub(super) struct Status {
     #[serde(flatten)]
     pub stream: Stream,
-    /// Of a channel's stream.
+    /// The tenants' streams, if this is a channel's stream.
     #[serde(flatten)]
     pub members: Streams,
 }
@@ -154,7 +154,7 @@ impl Streams {
 
 impl Show for Stream {
     fn page(&self) -> Page {
-        // Of a refused stream, only the reason is left.
+        // A refused stream keeps only the reason for the refusal.
         let has_sink = !self.sink.is_empty();
         let of_sink = |text: String| if has_sink { text } else { String::new() };
         pairs([

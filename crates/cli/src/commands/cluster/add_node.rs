@@ -57,9 +57,9 @@ struct AddNodeResult {
     config: PathBuf,
     token_file: PathBuf,
     token_expire_time: String,
-    /// What to say on its machine, in this order.
+    /// The commands to run on the new node's machine, in order.
     commands: [String; 2],
-    /// With --wait: the id that it got.
+    /// The new node's id. Set only with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     node_id: Option<u64>,
 }

@@ -84,8 +84,8 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A session from the client packages' variables, which enrolls first if it must. `None` if they are not set, or if the
-/// flags choose an identity.
+/// A session configured by the client packages' environment variables. It enrolls first if necessary. `None` if the
+/// variables are not set, or if flags choose an identity.
 pub(crate) async fn service_from_environment(session: &Session) -> Result<Option<Session>, Failure> {
     let flags = session.flags();
     let (token, token_file) = (variable("REEVE_JOIN_TOKEN"), variable("REEVE_JOIN_TOKEN_FILE"));
@@ -152,7 +152,7 @@ fn remove_request(dir: &Path) -> Result<(), Failure> {
 
 /// The nodes from --nodes, or else from the context that is replaced, or else from the current one.
 fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
-    // Read first in any case: a broken context file must not cost the token.
+    // Always read the context file first, so that a broken file fails before the token is spent.
     let replaced = Contexts::load(&context_file::path()?)?.contexts.remove(name);
     if !session.nodes().is_empty() {
         return Ok(session.nodes().to_vec());
@@ -164,7 +164,7 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Returns the context's name and whether it is the current one. A service never displaces a person.
+/// Saves the context, and returns its name and whether it is current. A service's context never replaces a person's.
 fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
     let path = context_file::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -195,7 +195,7 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
     JoinToken::parse(&text).map_err(|error| bad(&error))
 }
 
-/// Refuses a folder whose certificates belong to something else. One with a key is judged by [`request`].
+/// Refuses a folder that holds unrelated certificates. A folder with a key is left for [`request`] to check.
 fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
     let [cert, key, ca] = files_of(dir);
     if key.exists() {
@@ -205,7 +205,7 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
         |pem: &[u8]| token.pins().any(|pin| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &pin));
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
         .map_err(|error| wrote(&ca, &error))?;
-    // A certificate next to our root is what remains of an earlier identity.
+    // A certificate next to this cluster's root is left over from an earlier identity.
     files::ensure_replaceable(&cert, "part of an identity", |_| ca.exists())
         .map_err(|error| wrote(&cert, &error))
 }
@@ -215,21 +215,21 @@ fn files_of(dir: &Path) -> [PathBuf; 3] {
     ["client.crt", "client.key", "root.crt"].map(|name| dir.join(name))
 }
 
-/// Whether the identity there has ended. Of one that cannot be read nobody knows.
+/// Whether the certificate in `dir` has expired. False if it cannot be read.
 fn is_over(dir: &Path) -> bool {
     let [cert, key, ca] = files_of(dir);
     let held = Credentials::from_files(&cert, &key, &ca);
     held.is_ok_and(|held| held.not_after() <= SystemTime::now())
 }
 
-/// A key and its request, on disk before they are shown: a lost answer is fetched with the same ones.
+/// Returns a key and its signing request. Both are saved before use, so that a retry after a lost response reuses them.
 fn request(dir: &Path) -> Result<KeyRequest, Failure> {
     let (key, csr) = (dir.join("client.key"), dir.join("client.csr"));
     if let (Ok(key_pem), Ok(csr_pem)) = (fs::read_to_string(&key), fs::read_to_string(&csr)) {
         return Ok(KeyRequest { key_pem: key_pem.into(), csr_pem });
     }
     if is_over(dir) {
-        // Left there, it could come to stand beside a request that is not its own.
+        // Remove the old key first, so that a crash cannot leave it paired with the new request.
         fs::remove_file(&key).map_err(|error| wrote(&key, &error))?;
     }
     if key.exists() {
@@ -264,7 +264,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// The identity of somebody who enrolled a day ago.
+    /// Writes an identity that was enrolled a day ago.
     fn enrolled(dir: &Path, ttl: Duration) {
         let (founded, then) = (SystemTime::now() - 240 * HOUR, SystemTime::now() - 24 * HOUR);
         let root = ca::root("hospital", founded).unwrap();
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_certificate_has_ended_enrols_again_in_the_same_place() {
+    fn an_expired_identity_can_enroll_again_in_the_same_folder() {
         for (ttl, has_ended) in [(8 * HOUR, true), (48 * HOUR, false)] {
             let dir = tempfile::tempdir().unwrap();
             enrolled(dir.path(), ttl);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_answer_is_asked_for_with_the_same_key_and_an_identity_is_never_lost() {
+    fn a_retry_reuses_the_key_and_an_existing_identity_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let first = request(dir.path()).unwrap();
         let second = request(dir.path()).unwrap();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_token_is_named() {
+    fn a_file_without_a_token_is_named_in_the_error() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("vera.token");
         assert!(read_token(&file).is_err());

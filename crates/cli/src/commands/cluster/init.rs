@@ -106,7 +106,7 @@ fn region(name: &str) -> Region {
     Region { name: name.to_owned(), display_name: name.to_owned() }
 }
 
-/// A socket is bound to an address: a name that is not one means every address of this machine.
+/// The address to listen on. Without `bind`, an advertised host name other than `localhost` means all interfaces.
 pub(crate) fn listen(bind: Option<&str>, advertised: &str) -> String {
     let (host, port) = advertised.rsplit_once(':').unwrap_or((advertised, ""));
     match bind {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_made_and_a_second_one_beside_it_refused() {
+    fn init_creates_a_cluster_and_refuses_a_second_in_the_same_folder() {
         let dir = tempfile::tempdir().unwrap();
         let init = || Init {
             dir: dir.path().join("hospital"),

@@ -72,7 +72,7 @@ impl From<Role> for v1::Role {
 
 #[derive(Serialize)]
 struct JoinTokenResult {
-    /// Left out when it went to a file.
+    /// Omitted if the token was written to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,7 @@ use crate::session::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The cluster before the change, in which somebody leads. Any node may be asked for the change itself.
+/// Fetches the cluster's state before a change, and fails if there is no leader. Any node accepts the change itself.
 pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
     let picture = ClusterView::fetch(session).await?;
     if picture.leader().is_some() {
@@ -20,7 +20,7 @@ pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
     Err(failure.fix("run `reeve cluster check`"))
 }
 
-/// Looks until it is so.
+/// Polls until the cluster has a leader and `is_so` returns a value.
 pub async fn until<T>(
     session: &Session,
     what: &str,
@@ -28,7 +28,7 @@ pub async fn until<T>(
 ) -> Result<T, Failure> {
     let looking = async {
         loop {
-            // Who is asked may be the one that is leaving: others are asked then.
+            // Ignore errors: the node that was asked may be the one that is leaving, and the next poll asks another.
             if let Ok(picture) = ClusterView::fetch(session).await
                 && let Some(found) = picture.leader().and_then(|_| is_so(&picture.best))
             {

@@ -10,14 +10,14 @@ use tonic::Request;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// A node that is well answers within milliseconds; nobody waits longer for one that is not.
+/// A healthy node responds within milliseconds, so this is enough to call a node unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same where it reads all that it knows.
+/// The timeout when a node must hash its entire state.
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What every node said.
+/// Every node's status response.
 pub struct ClusterView {
-    /// Of the best informed: the leader where there is one.
+    /// The most authoritative response: the leader's, if there is a leader.
     pub best: v1::GetClusterResponse,
     pub answers: BTreeMap<u64, NodeResponse>,
     pub now: SystemTime,
@@ -28,7 +28,7 @@ pub struct ClusterView {
     pub key_alarms: Vec<super::check::alarms::Alarm>,
 }
 
-/// What one node said of itself, or why it did not.
+/// One node's status, or the error of the call.
 pub type NodeResponse = Result<v1::GetClusterResponse, String>;
 
 impl ClusterView {
@@ -36,7 +36,7 @@ impl ClusterView {
         ClusterView::taken(session, stale()).await
     }
 
-    /// With the hash of what each node knows, so that they can be compared; it takes as long as reading all of it.
+    /// Also fetches each node's state hash for comparison. That is slow, because a node reads its entire state.
     pub async fn fetch_detailed(session: &Session) -> Result<ClusterView, Failure> {
         let request = v1::GetClusterRequest { with_state_hash: true, ..stale() };
         ClusterView::taken(session, request).await
@@ -52,14 +52,14 @@ impl ClusterView {
         let (_, credentials) = session.endpoints()?;
         let calls = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
-                // Only a node that answers at all gets the time to read everything.
+                // Only a node that responds to the quick call gets the longer timeout.
                 Ok(api) => match ask(&api, stale(), NODE_TIMEOUT).await {
                     Ok(_) if question.with_state_hash => ask(&api, question, READING_TIMEOUT).await,
                     answer => answer,
                 },
                 Err(error) => Err(error.to_string()),
             };
-            // Somebody else may live at its address by now.
+            // Another node may have taken over the address.
             let is_other = |response: &v1::GetClusterResponse| own_id(response) != node.id;
             let answer = match answer {
                 Ok(response) if is_other(&response) => {
@@ -93,7 +93,7 @@ impl ClusterView {
         }
     }
 
-    /// What a node said of itself.
+    /// A node's own status response.
     pub fn response(&self, node: u64) -> Option<&v1::GetClusterResponse> {
         self.answers.get(&node)?.as_ref().ok()
     }
@@ -102,7 +102,7 @@ impl ClusterView {
         self.response(node)?.vitals.as_ref()
     }
 
-    /// The one that a quorum follows. A node goes on naming a leader that is gone: that one does not count.
+    /// The leader, if it has a quorum. A node without a quorum may still name a leader that is gone.
     pub fn leader(&self) -> Option<u64> {
         let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
         (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)
@@ -112,7 +112,7 @@ impl ClusterView {
         self.best.nodes.iter().filter(|node| votes(node))
     }
 
-    /// Entries that a node lacks, as the leader sees it, or as it says itself.
+    /// How many log entries a node is behind, by the leader's record or else by the node's own.
     pub fn lag(&self, node: &v1::Node) -> Option<u64> {
         let last = self.best.vitals.as_ref()?.last_index;
         let own = || Some(self.stats(node.id)?.last_index);
@@ -132,13 +132,13 @@ fn own_id(response: &v1::GetClusterResponse) -> u64 {
     response.freshness.as_ref().map_or(0, |freshness| freshness.node_id)
 }
 
-/// Who hears a quorum knows more than who does not, the leader most; a later term is later news.
+/// Ranks responses by authority: contact with a quorum first, then the higher term, then being the leader.
 fn rank(response: &v1::GetClusterResponse) -> (bool, u64, bool) {
     let hears = response.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
     (hears, response.term, response.leader_id == own_id(response))
 }
 
-/// Also without a quorum: that is when it is asked for.
+/// A request with a stale read level, which works without a quorum.
 pub fn stale() -> v1::GetClusterRequest {
     let read = v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) };
     v1::GetClusterRequest { read: Some(read), ..Default::default() }

@@ -8,7 +8,7 @@ use super::node_status::{self, ClusterView};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// With every node down there is nothing to learn, and the command has waited already.
+/// Short, because the command has already timed out once, and every node may be down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node without a leader holds a call until its deadline, so the caller sees only a timeout. This asks each node
@@ -36,7 +36,7 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     };
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
-    // A failure that says what was not done keeps saying so.
+    // Keep the original message if it names the action that failed.
     let without_context = Failure::from(tonic::Status::unavailable(""));
     match failure.what == without_context.what {
         true => explained,

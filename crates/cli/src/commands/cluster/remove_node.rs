@@ -80,7 +80,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     session.print(&RemoveNodeResult { id, voters_before, voters })
 }
 
-/// What there is before and after.
+/// Describes the number of voters, and the failures that they tolerate, before and after the removal.
 fn meaning(picture: &ClusterView, id: u64) -> Result<String, Failure> {
     let Some(node) = picture.best.nodes.iter().find(|node| node.id == id) else {
         let failure = Failure::new(Exit::NotFound, format!("there is no node {id}"), "");

@@ -13,13 +13,13 @@ use crate::output::Show;
 use crate::output::format::OutputFormat;
 use crate::session::{Session, duration};
 
-/// To the first place, and clear the screen.
+/// Moves the cursor to the top left, and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
-/// To the first place.
+/// Moves the cursor to the top left.
 const HOME: &str = "\u{1b}[H";
-/// Clear what is left of the line.
+/// Clears the rest of the line.
 const REST_OF_LINE: &str = "\u{1b}[K";
-/// Clear what is left of the screen.
+/// Clears the rest of the screen.
 const REST_OF_SCREEN: &str = "\u{1b}[J";
 
 /// Show the health of the registry nodes and any alarms; works without a leader
@@ -43,7 +43,7 @@ pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
     }
     tokio::select! {
         ended = watch(args.every, session) => ended,
-        // That is how one leaves.
+        // Ctrl-C is the normal way to end `--watch`.
         _ = tokio::signal::ctrl_c() => Ok(()),
     }
 }
@@ -53,7 +53,7 @@ async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
     loop {
         let block = match ClusterView::fetch(session).await {
             Ok(picture) => page.block(&Cluster::from(&picture), session)?,
-            // It may be watched until somebody answers again.
+            // Keep watching until a node responds again.
             Err(failure) if failure.exit == Exit::Unavailable => page.failed(&failure, session),
             Err(failure) => return Err(failure),
         };
@@ -64,18 +64,18 @@ async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Where the blocks go.
+/// How `--watch` prints each update.
 enum WatchOutput {
-    /// A terminal; whether something is on it already.
+    /// Redraws a terminal, and remembers whether it has drawn before.
     Screen {
         is_drawn: bool,
     },
     Blocks {
         is_begun: bool,
     },
-    /// One object a line.
+    /// One object per line.
     Json,
-    /// One document behind the other.
+    /// One document per update.
     Yaml,
 }
 
@@ -106,7 +106,7 @@ impl WatchOutput {
         })
     }
 
-    /// Programs that read hear of it beside the results; people see it where they look.
+    /// Formats an error as an update. With JSON or YAML output, the error goes to standard error instead.
     fn failed(&mut self, failure: &Failure, session: &Session) -> String {
         match self {
             WatchOutput::Json | WatchOutput::Yaml => {
@@ -125,7 +125,7 @@ impl WatchOutput {
                 let mut drawn = String::from(if *is_drawn { HOME } else { CLEAR });
                 *is_drawn = true;
                 for line in format!("{now}, until Ctrl-C\n\n{text}").lines() {
-                    // A String takes whatever is written.
+                    // Writing to a string cannot fail.
                     let _ = writeln!(drawn, "{line}{REST_OF_LINE}");
                 }
                 drawn + REST_OF_SCREEN
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_screen_is_redrawn_in_place_and_nothing_of_the_last_look_stays() {
+    fn a_terminal_is_redrawn_in_place_without_leftovers() {
         let mut screen = WatchOutput::Screen { is_drawn: false };
         let first = screen.text("one\ntwo", "now");
         assert_eq!(
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn elsewhere_one_block_follows_the_other_without_a_control_character() {
+    fn other_output_is_appended_without_control_characters() {
         let mut blocks = WatchOutput::Blocks { is_begun: false };
         assert_eq!(blocks.text("one", "now"), "now\n\none\n");
         assert_eq!(blocks.text("two", "later"), "\nlater\n\ntwo\n");

@@ -77,7 +77,7 @@ fn healthy_response(id: u64) -> v1::GetClusterResponse {
     }
 }
 
-/// A cluster of three where these nodes say something else.
+/// A healthy cluster of three, with `change` applied to each response. The nodes in `silent` do not respond.
 fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) -> ClusterView {
     let response_of = |id: u64| {
         let mut response = healthy_response(id);
@@ -115,7 +115,7 @@ fn a_backup_is_missing_only_after_a_node_has_listed_the_store() {
     assert_eq!(backup_alarms(&[3]), [("backup_overdue", Level::Warning)]);
 }
 
-/// One node says this of itself; what is found.
+/// The alarms that result from changing one node's status.
 fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
     let change = |id: u64, response: &mut v1::GetClusterResponse| {
         if let (3, Some(stats)) = (id, response.vitals.as_mut()) {
@@ -126,7 +126,7 @@ fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
-fn a_cluster_that_is_well_fits_a_narrow_terminal() {
+fn a_healthy_cluster_fits_a_narrow_terminal() {
     let expected = "\
 cluster      hospital
 id           c1
@@ -154,7 +154,7 @@ no alarms";
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_a_row_that_says_so() {
+fn an_unreachable_node_is_shown_with_its_error() {
     let shown = Cluster::from(&picture(|_, _| {}, &[3]));
     let text = shown.table();
     assert!(text.contains("quorum       2 of 3 voters, tolerates the loss of 0"), "{text}");
@@ -171,7 +171,7 @@ fn a_node_that_does_not_answer_is_a_row_that_says_so() {
 }
 
 #[test]
-fn without_a_quorum_nobody_leads_whoever_is_still_named() {
+fn without_a_quorum_no_leader_is_shown() {
     let lone = |_, response: &mut v1::GetClusterResponse| {
         response.vitals.as_mut().unwrap().hears_quorum = false;
     };
@@ -185,14 +185,18 @@ fn without_a_quorum_nobody_leads_whoever_is_still_named() {
 }
 
 #[test]
-fn each_thing_that_is_wrong_is_found_and_nothing_else() {
+fn each_problem_raises_only_its_own_alarms() {
     assert_eq!(found(|_| {}), []);
     assert_eq!(found(|v| v.disk_full = true), [("disk_full", 3), ("quorum_at_edge", 0)]);
     assert_eq!(found(|v| v.disk_slow = true), [("disk_slow", 3)]);
     assert_eq!(found(|v| v.fsync_p99 = Some(seconds(1))), [("fsync_slow", 3)]);
     assert_eq!(found(|v| v.snapshot_owed = true), [("snapshot_owed", 3)]);
     let full_and_owed = |v: &mut v1::Vitals| (v.disk_full, v.snapshot_owed) = (true, true);
-    assert_eq!(found(full_and_owed), [("disk_full", 3), ("quorum_at_edge", 0)], "a full disk is said once");
+    assert_eq!(
+        found(full_and_owed),
+        [("disk_full", 3), ("quorum_at_edge", 0)],
+        "a full disk is reported once"
+    );
     assert_eq!(found(|v| v.archive_whole = false), [("archive_hole", 3)]);
     assert_eq!(found(|v| v.audit_chains_whole = false), [("audit_broken", 3)]);
     assert_eq!(found(|v| v.audit_read_time = at(NOW - 26 * 3_600)), [("audit_unread", 3)]);
@@ -236,7 +240,7 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
 }
 
 #[test]
-fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
+fn a_check_marks_what_passed_and_suggests_fixes_for_the_rest() {
     let well = CheckReport::of(&picture(|_, _| {}, &[]));
     assert!(well.passed);
     let text = well.table();
@@ -256,7 +260,7 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
 }
 
 #[test]
-fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
+fn damage_is_reported_for_a_day_and_fails_the_check_if_it_cannot_be_repaired() {
     let damaged = |part: &'static str, hours: i64| {
         let change = move |id: u64, response: &mut v1::GetClusterResponse| {
             let damage = v1::vitals::Damage { part: part.into(), found_time: at(NOW - hours * 3_600) };
@@ -276,7 +280,7 @@ fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
 }
 
 #[test]
-fn a_node_that_cannot_keep_backups_says_why_and_what_helps() {
+fn a_backup_failure_is_reported_with_its_cause_and_fix() {
     let trouble = |stats: &mut v1::Vitals| {
         stats.backup_trouble = Some(v1::vitals::BackupTrouble {
             reason: "no_bucket".into(),

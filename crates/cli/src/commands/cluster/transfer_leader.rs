@@ -23,7 +23,7 @@ pub struct TransferLeader {
     trial: DryRunArgs,
 }
 
-/// Who would lead.
+/// The result of a dry run: the node that would become the leader.
 #[derive(Serialize)]
 struct TransferPlan {
     from: u64,

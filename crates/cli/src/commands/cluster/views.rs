@@ -11,7 +11,7 @@ pub struct Cluster {
     pub cluster: String,
     pub cluster_id: String,
     pub cluster_version: u32,
-    /// 0 while nobody leads.
+    /// 0 if there is no leader.
     pub leader_id: u64,
     pub term: u64,
     pub applied_index: u64,
@@ -26,10 +26,10 @@ pub struct Cluster {
 #[derive(Debug, Serialize)]
 pub struct Quorum {
     pub voters: usize,
-    /// Voters that answer and whose disks have room.
+    /// Voters that respond and have free disk space.
     pub healthy: usize,
     pub needed: usize,
-    /// How many more may be lost.
+    /// How many more voters can fail without losing the quorum.
     pub spare: usize,
 }
 
@@ -39,18 +39,18 @@ pub struct Node {
     pub role: String,
     pub api_address: String,
     pub peer_address: String,
-    /// As the leader knows it.
+    /// The last log index that the leader knows to be replicated to this node.
     pub matched_index: u64,
     pub last_heard_ms: Option<u64>,
     pub lag_entries: Option<u64>,
-    /// Why it did not answer; everything below is unknown then.
+    /// Why the node did not respond. If this is set, the node's own status is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<String>,
     #[serde(flatten)]
     pub own: Option<NodeStatus>,
 }
 
-/// What a node says of itself.
+/// A node's own status.
 #[derive(Debug, Serialize)]
 pub struct NodeStatus {
     pub applied_index: u64,
@@ -93,7 +93,7 @@ impl Node {
     fn of(picture: &ClusterView, node: &reeve_client::v1::Node) -> Node {
         let mut role = plain(node.role().as_str_name(), "ROLE_");
         if votes(node) && picture.leader() != Some(node.id) {
-            // Whom the last quorum followed leads no more.
+            // A former leader that has lost its quorum is shown as a follower.
             role = "follower".to_owned();
         }
         Node {
@@ -259,7 +259,7 @@ fn alarms_page(alarms: &[Alarm]) -> Page {
     Page::sentences(format!("ALARMS{}", alarms.iter().map(line).collect::<String>()))
 }
 
-/// Who is in it, without asking each.
+/// The list of members, without each node's own status.
 #[derive(Debug, Serialize)]
 pub struct Members {
     pub nodes: Vec<Member>,

@@ -5,33 +5,33 @@ use std::collections::BTreeMap;
 use reeve_client::v1::watch_response::Event;
 use reeve_client::v1::{self, tenant::State};
 
-/// All tenants that the identity may see, by their ids.
+/// All tenants that the identity may see, by id.
 #[derive(Debug, Default)]
 pub struct TenantCatalog {
     tenants: BTreeMap<String, v1::Resolution>,
-    /// Being listed anew; it replaces what is known when it is whole.
+    /// A listing in progress. It replaces `tenants` once it is complete.
     listing: Option<BTreeMap<String, v1::Resolution>>,
-    /// Where a stream may be resumed; 0: from the start.
+    /// The revision at which a watch can resume. 0 means that a new listing is needed.
     revision: u64,
 }
 
-/// What a message came to.
+/// The effect of a watch event.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EventOutcome {
-    /// The roll is whole, and something in it is another.
+    /// A listing has completed, or tenants have changed.
     Changed,
     Nothing,
-    /// The stream is over; begin another.
+    /// The watch has ended, and the caller must open another.
     Again,
 }
 
 impl TenantCatalog {
-    /// Where a stream may be resumed.
+    /// The revision at which a watch can resume.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// A stream begins there.
+    /// Call this when a watch opens. It starts a new listing unless the watch resumes.
     pub fn begins(&mut self) {
         self.listing = (self.revision == 0).then(BTreeMap::new);
     }
@@ -66,7 +66,7 @@ impl TenantCatalog {
                 self.revision = 0;
                 EventOutcome::Again
             }
-            // Of an idle stream the revision is only where another one may begin.
+            // A bookmark only advances the revision at which a watch can resume.
             Some(Event::Bookmark(bookmark)) => {
                 let is_listed = self.listing.is_none() && self.revision > 0;
                 if let Some(freshness) = bookmark.freshness.filter(|_| is_listed) {
@@ -78,7 +78,7 @@ impl TenantCatalog {
         }
     }
 
-    /// Who serves now, of those that are wanted; no names: everybody.
+    /// The wanted tenants that are serving, sorted by slug. An empty `wanted` means all tenants.
     pub fn serving(&self, wanted: &[String]) -> Vec<&v1::Resolution> {
         let serving = self.tenants.values().filter(|one| {
             one.state() == State::Active
@@ -91,13 +91,13 @@ impl TenantCatalog {
         serving
     }
 
-    /// A wanted tenant that has been switching to another group since before the first listing, so has no address yet.
+    /// A wanted tenant without an address, because its switch to another group began before the first listing.
     pub fn awaited(&self, wanted: &[String]) -> Option<&v1::Resolution> {
         let mut all = self.tenants.values();
         all.find(|one| one.switching && one.write.is_none() && is_wanted(one, wanted))
     }
 
-    /// Names that nobody has.
+    /// The names in `wanted` that match no tenant.
     pub fn missing<'a>(&self, wanted: &'a [String]) -> Vec<&'a str> {
         let is_there = |name: &String| {
             let mut all = self.tenants.values();
@@ -113,7 +113,8 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// Keeps the last primary during an election or a switch, so that the tenant stays in the file and libpq can find the next one.
+/// Keeps the last primary during an election or a switch, so that the tenant stays in the file and libpq can find the
+/// next primary.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_whole_from_the_end_of_the_listing_on_and_follows_what_changes() {
+    fn tenants_appear_when_the_listing_completes_and_follow_changes() {
         let mut roll = TenantCatalog::default();
         roll.begins();
         for one in
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn another_stream_goes_on_where_this_one_ended_or_lists_anew_without_forgetting_anybody_before() {
+    fn a_new_watch_resumes_or_relists_and_keeps_tenants_meanwhile() {
         let mut roll = TenantCatalog::default();
         roll.begins();
         roll.take(Some(Event::Initial(tenant("a", State::Active, 1))));
@@ -215,7 +216,7 @@ mod tests {
         assert_eq!(roll.take(Some(Event::Compacted(Default::default()))), EventOutcome::Again);
         roll.begins();
         assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1)], 0));
-        // A listing that broke off is not half believed.
+        // An interrupted listing is discarded.
         roll.take(Some(Event::Initial(tenant("b", State::Active, 1))));
         roll.begins();
         roll.take(Some(Event::Initial(tenant("c", State::Active, 1))));

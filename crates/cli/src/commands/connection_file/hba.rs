@@ -1,13 +1,13 @@
 //! Renders PgBouncer's `auth_hba_file`, which decides which of its users may open which tenant.
 //!
-//! PgBouncer logs in to PostgreSQL with the tenant's password whoever its client is, so these rules are the only check.
+//! PgBouncer logs in to PostgreSQL with the tenant's password for any client, so these rules are the only check.
 
 use std::fmt::Write;
 
 use reeve_client::v1;
 use sha2::{Digest, Sha256};
 
-/// The rest of the line is the checksum of the rules, which tells a file that was edited.
+/// The rest of the line is a checksum of the rules, which reveals manual edits.
 const HEADER: &str = "# Written by `reeve pgbouncer-ini`; change it with --user. ";
 /// Stands for every tenant in the file.
 const EVERY_TENANT: &str = "*";
@@ -46,7 +46,7 @@ impl User {
     }
 }
 
-/// Without users, each tenant is open to the user that is named like its slug.
+/// Renders the rules. If `users` is empty, each tenant is open to the user whose name is the tenant's slug.
 pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
     // PgBouncer itself limits its console to `admin_users` and `stats_users`.
     let mut rules = allow("pgbouncer", "all");

@@ -100,14 +100,14 @@ pub(crate) struct ConfigFileArgs {
     pub drain: Duration,
 }
 
-/// A tenant that serves, and the password of its role.
+/// A serving tenant, and its role's password.
 struct ServingTenant<'a> {
     resolution: &'a v1::Resolution,
     write: &'a v1::Endpoint,
     password: &'a str,
 }
 
-/// How a file is written: what begins it, and a tenant in it. Both are told where the CA is.
+/// How to render a file's header and each tenant's entry. Both functions take the path of the CA certificate.
 #[derive(Clone, Copy)]
 pub(crate) struct FileFormat {
     pub head: fn(&Path) -> String,
@@ -116,7 +116,7 @@ pub(crate) struct FileFormat {
     is_ours: fn(&str) -> bool,
 }
 
-/// A value that the file's form cannot say.
+/// A value that the file's format cannot represent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its {0} cannot be represented in this file format")]
 struct UnsupportedValue(&'static str);

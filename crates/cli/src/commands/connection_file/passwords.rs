@@ -1,6 +1,6 @@
 //! Fetches the passwords that the file needs, and tracks which credential versions to acknowledge.
 //!
-//! A password is one of a tenant's at a time: until the new one is had, the file keeps what it has, and that leads in still.
+//! Until a tenant's new password has been fetched, the file keeps the previous one, which still works.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use zeroize::Zeroizing;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// Asked for at once.
+/// The most concurrent requests.
 const AT_ONCE: usize = 16;
 const RELEASE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Of each tenant the last one that was given.
+/// The most recently fetched password of each tenant.
 pub struct Passwords {
-    /// Names this file to the registry, whichever process keeps it.
+    /// Identifies this file to the registry. It stays the same when the process restarts.
     instance: String,
     held: BTreeMap<String, CachedPassword>,
     written: BTreeMap<String, WrittenVersion>,
-    /// The newest version that was fetched, also of tenants that have since left the file.
+    /// The newest version fetched for each tenant, including tenants that have since left the file.
     fetched: BTreeMap<String, u64>,
 }
 
@@ -34,10 +34,10 @@ struct CachedPassword {
     password: Zeroizing<String>,
 }
 
-/// A version that the file has.
+/// A credential version that was written to the file.
 struct WrittenVersion {
     version: u64,
-    /// From then on nothing older is in use; not known while whoever reads the file has not been told of it.
+    /// When older versions are no longer in use. `None` until the program that reads the file has reloaded it.
     drained: Option<Instant>,
     is_acknowledged: bool,
 }
@@ -47,15 +47,16 @@ impl Passwords {
         Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
-    /// A resolution and the password that fits it: this one, or the one before while its own is not had.
+    /// Returns a resolution with its password: `of` if its password has been fetched, and otherwise the previous
+    /// resolution.
     pub fn fitting<'a>(&'a self, of: &'a v1::Resolution) -> Option<(&'a v1::Resolution, &'a str)> {
         let held = self.held.get(&of.tenant_id)?;
         let fitting = if held.fits(of) { of } else { &held.of };
         Some((fitting, held.password.as_str()))
     }
 
-    /// Gets what is missing. Who has changed again meanwhile is left as it is: the watch brings that. What went wrong with
-    /// one is told when all have been asked for.
+    /// Fetches the missing passwords. A tenant that has changed again meanwhile is skipped, since the watch will report
+    /// that change. The first error is returned after all requests have finished.
     pub async fn fetch(
         &mut self,
         api: &Api,
@@ -86,7 +87,7 @@ impl Passwords {
         failed.map_or(Ok(()), Err)
     }
 
-    /// The file has these now.
+    /// Records that the file now holds these tenants' passwords.
     pub fn written(&mut self, serving: &[&v1::Resolution]) {
         for of in serving {
             let Some(version) = self.fitting(of).map(|(of, _)| of.credential_version) else {
@@ -100,7 +101,7 @@ impl Passwords {
         }
     }
 
-    /// Notes when older passwords will be out of use, for the tenants whose entry the file's reader has taken up.
+    /// Records when older passwords will be out of use, for each tenant whose new entry the file's reader has loaded.
     pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
         for (tenant, written) in &mut self.written {
             if written.drained.is_none()
@@ -125,7 +126,7 @@ impl Passwords {
         while let Ok(Some(_)) = timeout(RELEASE_SILENCE_MAX, answers.next()).await {}
     }
 
-    /// Tells the registry of what nothing older is in use any more.
+    /// Acknowledges each credential version whose predecessors are no longer in use.
     pub async fn acknowledge(&mut self, api: &Api, session: &Session, now: Instant) -> Result<(), Failure> {
         let is_due = |written: &WrittenVersion| {
             !written.is_acknowledged && written.drained.is_some_and(|at| at <= now)
@@ -140,7 +141,7 @@ impl Passwords {
                 Err(status) if Failure::from(status.clone()).exit == Exit::Unavailable => {
                     return Err(status.into());
                 }
-                // What was refused for what it says would be refused again: the tenant is gone, or nobody's any more.
+                // Do not retry other errors. They are permanent, for example because the tenant is gone.
                 _ => written.is_acknowledged = true,
             }
         }
@@ -154,7 +155,7 @@ impl CachedPassword {
     }
 }
 
-/// One password; none, when what is asked for is not the case any more.
+/// Fetches one password. `None` if the tenant's credential or state has changed since the resolution.
 async fn ask(
     api: &Api,
     session: &Session,

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use super::{FileFormat, ServingTenant, UnsupportedValue};
 
-/// pgbouncer's own database, of which there is no other.
+/// The name of PgBouncer's admin database, which no tenant can use.
 const RESERVED: &str = "pgbouncer";
 
 const FIRST_LINE: &str =
     ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:\n";
 
-/// A section of databases.
+/// The format of a `[databases]` section.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
 /// A second [pgbouncer] section would reset the first, so TLS and authentication must be set in pgbouncer's own file.

@@ -10,12 +10,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// After failures in a row the pauses double, up to this.
+/// The pause between retries doubles after each failure, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub struct ReloadHook {
     command: Option<String>,
-    /// When it is due; none while nothing has changed since it succeeded.
+    /// When the command should next run. `None` if no run is pending.
     due: Option<Instant>,
     running: Option<JoinHandle<Result<(), String>>>,
     failed: u32,
@@ -26,19 +26,19 @@ impl ReloadHook {
         ReloadHook { command, due: None, running: None, failed: 0 }
     }
 
-    /// The file has changed.
+    /// Schedules a run, because the file has changed.
     pub fn owe(&mut self, now: Instant) {
         if self.command.is_some() {
             self.due = Some(now);
         }
     }
 
-    /// Whether whoever reads the file has been told of all that stands in it.
+    /// Whether the command has succeeded since the file last changed.
     pub fn is_settled(&self) -> bool {
         self.due.is_none() && self.running.is_none()
     }
 
-    /// Looks after it, and waits for nothing; why it failed, when it has.
+    /// Collects a finished run and starts a due one, without blocking. Returns the error of a run that failed.
     pub async fn poll(&mut self, now: Instant) -> Option<String> {
         let mut message = None;
         if let Some(running) = self.running.take_if(|running| running.is_finished()) {
@@ -47,7 +47,7 @@ impl ReloadHook {
                 Err(why) => {
                     self.failed += 1;
                     let pause = Duration::from_secs(1).saturating_mul(1 << self.failed.min(10));
-                    // What has changed meanwhile is due all the same.
+                    // The retry also covers any change that was made during the failed run.
                     self.due = Some(self.due.unwrap_or(now) + pause.min(PAUSE_MAX));
                     message = Some(why);
                 }
@@ -70,13 +70,13 @@ impl Drop for ReloadHook {
     }
 }
 
-/// All processes of the command end with it, however it ends.
+/// Kills the command's process group when dropped.
 struct ProcessGroup(Option<Pid>);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // Whoever is left of it; mostly nobody is.
+            // This fails if all its processes have already exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -91,7 +91,7 @@ async fn run(command: String) -> Result<(), String> {
     let ended = timeout(TIMEOUT, child.wait()).await;
     match ended {
         Ok(Ok(status)) => {
-            // What it left running in the background goes on.
+            // The command has exited, so leave its background processes running.
             std::mem::forget(group);
             of(status)
         }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_owed_until_it_succeeds_and_again_when_the_file_changes_meanwhile() {
+    async fn the_command_is_retried_until_it_succeeds_and_reruns_after_a_change() {
         let folder = tempfile::tempdir().unwrap();
         let (is_ready, runs) = (folder.path().join("ready"), folder.path().join("runs"));
         let command = format!("echo >> {}; test -e {} || exit 3", runs.display(), is_ready.display());
@@ -138,7 +138,7 @@ mod tests {
         std::fs::write(&is_ready, "").unwrap();
         let later = now + Duration::from_secs(2);
         then.poll(later).await;
-        // What changes while it runs is owed once more.
+        // A change during a run schedules another run.
         then.owe(later);
         assert_eq!(ended(&mut then, later).await, None);
         assert!(then.is_settled());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_command_nothing_is_owed_and_one_that_is_killed_says_so() {
+    async fn nothing_is_pending_without_a_command_and_a_killed_command_is_reported() {
         let mut none = ReloadHook::of(None);
         none.owe(Instant::now());
         assert!(none.is_settled());

@@ -5,10 +5,10 @@ use std::path::Path;
 use super::{FileFormat, ServingTenant, UnsupportedValue};
 use crate::connect::servers::{CONNECT_TIMEOUT_S, primary_first};
 
-/// The longest line that libpq reads, without its end.
+/// The longest line that libpq reads, excluding the line ending.
 const LINE_BYTES_MAX: usize = 1_021;
 
-/// What makes libpq find the primary among several hosts.
+/// The parameters that make libpq find the primary among several hosts.
 const MULTI_HOST: [(&str, &str); 2] =
     [("target_session_attrs", "read-write"), ("connect_timeout", CONNECT_TIMEOUT_S)];
 
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_says_where_and_how() {
+    fn each_format_writes_the_address_and_login() {
         let libpq = "# Written by `reeve service-file`, and written anew when anything changes.\n
 [cho-ray]\nhost=db.example\nport=5432\ndbname=t_01\nuser=t_01_a\npassword=s3-_\nsslmode=verify-full\nsslrootcert=/etc/it's/reeve.crt\n";
         assert_eq!(written(SHAPE, "cho-ray", "db.example", "s3-_").unwrap(), libpq);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_read_as_something_else_is_not_written() {
+    fn a_value_that_would_be_misread_is_refused() {
         for shape in [SHAPE, pgbouncer_ini::SHAPE] {
             for odd in ["", "a\nsslmode=disable", "\u{7f}"] {
                 assert_eq!(written(shape, "a", odd, "s"), Err(UnsupportedValue("host")), "{odd:?}");

@@ -24,22 +24,22 @@ use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
 
-/// A stream that says nothing for so long is given up; bookmarks come every second.
+/// A watch that sends nothing for this long is closed. Bookmarks normally arrive every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// A node that has not heard a quorum for so long is left for another one.
+/// If the node has had no contact with a quorum for this long, the writer switches to another node.
 const STALE_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at what is to be done beside listening.
+/// How long to wait for a watch event before checking the retries and the `--then` command.
 const TICK: Duration = Duration::from_millis(500);
-/// Before what failed is tried again.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
-/// Looks at a whole list before it is written without those whose passwords have just changed.
+/// Attempts to get every password before the file is first written without the tenants whose password is missing.
 const LISTS_MAX: u32 = 10;
 /// How long the first version of the file waits for a tenant that is switching to another group.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The file, and what stands in it.
+/// Writes one connection file, and tracks its content.
 pub(crate) struct ConfigWriter<'a> {
     shape: FileFormat,
     plan: ConfigFileArgs,
@@ -54,7 +54,7 @@ pub(crate) struct ConfigWriter<'a> {
     pool: Option<pool::Link>,
     ca: PathBuf,
     text: Option<String>,
-    /// When what could not be had is asked for again.
+    /// When to retry fetching missing passwords.
     retry: Option<Instant>,
     lists: u32,
     started: Instant,
@@ -137,7 +137,7 @@ impl<'a> ConfigWriter<'a> {
         self.passwords.release(&self.api, self.session).await;
     }
 
-    /// Lists, and writes what was listed.
+    /// Lists the tenants, and writes the file once.
     async fn once(&mut self) -> Result<(), Failure> {
         loop {
             self.list().await?;
@@ -173,7 +173,7 @@ impl<'a> ConfigWriter<'a> {
         }
     }
 
-    /// Reads a stream until the roll is whole.
+    /// Reads a new watch until its initial listing is complete.
     async fn list(&mut self) -> Result<(), Failure> {
         self.roll = TenantCatalog::default();
         let (_, mut stream) = self.stream().await?;
@@ -188,7 +188,7 @@ impl<'a> ConfigWriter<'a> {
         }
     }
 
-    /// Follows for ever; ends when this identity may not, or the file cannot be written.
+    /// Keeps the file up to date. Returns only on a permanent error, such as a denied request or an unwritable file.
     pub async fn watch(&mut self) -> Result<(), Failure> {
         loop {
             if let Err(failure) = self.follow().await {
@@ -205,7 +205,7 @@ impl<'a> ConfigWriter<'a> {
     async fn follow(&mut self) -> Result<(), Failure> {
         let (node, mut stream) = self.stream().await?;
         let (mut last_received, mut vouched) = (Instant::now(), Instant::now());
-        // What was heard before and not written is owed still.
+        // The previous watch may have received changes that were not written yet.
         let mut is_behind = self.roll.revision() > 0;
         loop {
             let now = Instant::now();
@@ -216,7 +216,7 @@ impl<'a> ConfigWriter<'a> {
             is_behind = false;
             let event = match timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(message))) => message.event,
-                // Another stream goes on where this one ended.
+                // The caller opens another watch, which resumes at this revision.
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Err(status)) => {
                     if status.code() == Code::Unavailable {
@@ -261,7 +261,7 @@ impl<'a> ConfigWriter<'a> {
         Ok((node, answer.into_inner()))
     }
 
-    /// Another node is asked next.
+    /// Makes the next call go to another node.
     fn leave(&self, node: Option<AnsweredBy>, why: &str) {
         if let Some(node) = node {
             let addr = self.api.channel().addr(node);
@@ -270,7 +270,7 @@ impl<'a> ConfigWriter<'a> {
         }
     }
 
-    /// Writes the file when it says something else now.
+    /// Renders the file, and writes it if its content has changed.
     async fn write(&mut self) -> Result<(), Failure> {
         self.retry = None;
         let is_first = self.text.is_none() && self.started.elapsed() <= SWITCH_TIMEOUT;
@@ -281,7 +281,7 @@ impl<'a> ConfigWriter<'a> {
         self.lists += 1;
         let serving = self.roll.serving(&self.plan.tenants);
         if let Some(pool) = &self.pool {
-            // Before the passwords, which may take long.
+            // Report holds before fetching passwords, which may be slow.
             pool.hold(&serving);
         }
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
@@ -294,7 +294,7 @@ impl<'a> ConfigWriter<'a> {
         }
         let fitting: Vec<_> = serving.iter().filter_map(|of| self.passwords.fitting(of)).collect();
         if fitting.len() < serving.len() {
-            // Its password is changing this moment, or this list is an old one.
+            // A tenant's password is being rotated, or the listing is stale.
             self.retry.get_or_insert(Instant::now() + PAUSE);
             if self.text.is_none() && self.lists <= LISTS_MAX {
                 return Ok(());
@@ -327,11 +327,11 @@ impl<'a> ConfigWriter<'a> {
         }
         let has_changed = self.text.as_ref() != Some(&text) || has_new_roots;
         if has_changed {
-            // It may have been edited since the start.
+            // The file may have been edited since this command started.
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
-            // An empty one would verify nobody, and pgbouncer would not start with it.
+            // Never write an empty CA file: it verifies no server, and PgBouncer would not start with it.
             if !authorities.is_empty() {
-                // The CA may change, so a certificate next to a file of ours is taken for ours.
+                // The CA can change, so any certificate next to a file that this command wrote may be replaced.
                 let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
                 let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
                 files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
@@ -356,7 +356,7 @@ impl<'a> ConfigWriter<'a> {
         Ok(())
     }
 
-    /// What follows a written file: the command, and when that has succeeded and the time is over, the acknowledgements.
+    /// Runs the `--then` command. Once it has succeeded and the drain time has passed, acknowledges the new passwords.
     async fn poll_reload_hook(&mut self) -> Result<(), Failure> {
         if let Some(why) = self.then.poll(Instant::now()).await {
             let message = format!(
@@ -405,7 +405,7 @@ fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     }
 }
 
-/// One process keeps a file: what another one writes is not what this one has acknowledged.
+/// Locks the file against other processes, which could write passwords other than those that this one acknowledges.
 fn lock(file: &Path) -> Result<File, Failure> {
     let path = beside(file, ".lock");
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -420,7 +420,7 @@ fn lock(file: &Path) -> Result<File, Failure> {
     }
 }
 
-/// Every CA that signs a server of theirs.
+/// The CA certificates of these tenants' servers.
 fn authorities(serving: &[&v1::Resolution]) -> String {
     let mut all: Vec<&str> = serving.iter().map(|of| of.server_ca_pem.trim()).collect();
     all.sort_unstable();
@@ -428,7 +428,7 @@ fn authorities(serving: &[&v1::Resolution]) -> String {
     all.iter().map(|pem| format!("{pem}\n")).collect()
 }
 
-/// Names a holder of passwords by its machine, and its file or address, so that a restart does not add another.
+/// A stable name for a password holder, from its machine and its file or address. A restart thus adds no new holder.
 pub(crate) fn instance(kind: &str, place: &str) -> String {
     let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
@@ -463,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_the_same_holder_whoever_keeps_it_and_only_one_does() {
+    fn the_instance_name_is_stable_and_only_one_process_can_lock_a_file() {
         let name = instance("file", "/etc/reeve.ini");
         assert_eq!(name, instance("file", "/etc/reeve.ini"));
         assert_ne!(name, instance("file", "/etc/other.ini"));

@@ -1,7 +1,7 @@
 //! `reeve debug bundle`: writes the registry's diagnostics to one archive that is safe to share.
 //!
-//! What goes in is chosen, one by one; nothing is taken whole and cleaned afterwards. So a new secret somewhere else
-//! is not in it by itself.
+//! Each item is included explicitly; nothing is copied in bulk and redacted afterwards. A secret that is added
+//! elsewhere in Reeve therefore cannot end up in the bundle by accident.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,7 +18,7 @@ use crate::files;
 use crate::output::{self, Page, Show};
 use crate::session::Session;
 
-/// What is said in the file itself of what is not in it.
+/// The text in the bundle that lists what it omits.
 const LEFT_OUT: &str = "\
 Left out on purpose:
   keys, certificates, tokens, passwords, encrypted secrets
@@ -45,7 +45,7 @@ struct BundleResult {
     parts: Vec<PartSummary>,
 }
 
-/// One part, and why it is missing when it is.
+/// One part of the bundle, with the reason if it is missing.
 #[derive(Debug, Serialize)]
 struct PartSummary {
     name: &'static str,
@@ -94,7 +94,7 @@ fn is_bundle(content: &[u8]) -> bool {
     first.is_some_and(|entry| *entry.path_bytes() == *b"reeve/MANIFEST.txt")
 }
 
-/// Each for itself: what is broken is what one wants to see.
+/// Collects each part independently, because a bundle is most needed when something is broken.
 async fn parts(session: &Session) -> Vec<Part> {
     let picture = check::fetch_view(session).await;
     let (status, checked) = match &picture {

@@ -9,7 +9,7 @@ use reeve_local::Clinic;
 use super::scenes::leader_kill::RequestStats;
 use super::{Demo, Hospital};
 
-/// Visits of each hospital before anything goes wrong.
+/// Visits per hospital before any failure is injected.
 const VISITS: usize = 5;
 
 impl Demo {
@@ -37,7 +37,7 @@ impl Demo {
     }
 }
 
-/// Visits of one hospital until the storm is over; the first failure is told.
+/// Sends visits for one hospital until the stage ends. Returns the first error.
 pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &RequestStats) -> Result<()> {
     let Some(clinic) = clinic else {
         return Ok(());
@@ -51,13 +51,13 @@ pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &R
     Ok(())
 }
 
-/// Somebody comes, and is the latest whom this hospital, and no other one, has seen.
+/// Records a visit, and checks that the hospital's latest visits include it and none of another hospital.
 async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     let number = format!("{}-W{n:05}", hospital.mark());
     clinic.add_visit(&hospital.domain, &number).await?;
     let (answering, latest) = clinic.visits(&hospital.domain).await?;
     ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
-    // Others write meanwhile, past the web service; all of it bears this hospital's mark.
+    // Other tasks write directly to the database meanwhile, but all their rows have this hospital's prefix too.
     let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
     ensure!(foreign.is_none(), "{} shows {foreign:?}", hospital.slug);
     ensure!(latest.contains(&number), "{} has not seen {number}", hospital.slug);

@@ -11,7 +11,7 @@ use reeve_local::tenants;
 
 use super::progress::ProgressDisplay;
 
-/// The example takes about a second; the rest is for a large schema on a machine under load.
+/// The example schema takes about a second. The margin is for a large schema on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const NAMES: [&str; 12] = [
     "cho-ray",
@@ -34,12 +34,12 @@ pub struct Hospital {
     pub slug: String,
     pub domain: String,
     pub region: String,
-    /// Its tenant's id, which is also its database's name; empty until it was ordered.
+    /// Its tenant's id, which is also its database's name. Empty until its onboarding starts.
     pub tenant: String,
 }
 
 impl Hospital {
-    /// A hospital by its name, reached by a domain of the same name.
+    /// A hospital with this slug, and a domain derived from it.
     pub fn named(slug: &str, region: &str) -> Hospital {
         Hospital {
             slug: slug.to_owned(),
@@ -49,20 +49,20 @@ impl Hospital {
         }
     }
 
-    /// The numbers of its patients begin with this; nobody else's do.
+    /// The prefix of its patient numbers, which is unique to this hospital.
     pub fn mark(&self) -> String {
         self.slug.to_uppercase()
     }
 }
 
-/// So many hospitals, spread over the regions in turn.
+/// Defines `count` hospitals, assigned to the regions round-robin.
 pub fn draw(count: usize, regions: &[String]) -> Vec<Hospital> {
     let name =
         |n: usize| NAMES.get(n).map_or_else(|| format!("clinic-{:03}", n + 1), |name| (*name).to_owned());
     (0..count).zip(regions.iter().cycle()).map(|(n, region)| Hospital::named(&name(n), region)).collect()
 }
 
-/// Orders one with this schema channel and follows it to its end.
+/// Onboards one hospital on this schema channel, and waits for the operation to end.
 pub async fn onboard(
     api: &Api,
     hospital: &mut Hospital,
@@ -80,7 +80,7 @@ pub async fn onboard(
     Ok(ended)
 }
 
-/// Onboards all of them at once; every one must end done.
+/// Onboards the hospitals concurrently, and fails unless all succeed.
 pub async fn onboard_all(
     api: &Api,
     hospitals: &mut [Hospital],
@@ -92,7 +92,7 @@ pub async fn onboard_all(
     ended.iter().try_for_each(ensure_done)
 }
 
-/// An operation that did not end done, in one sentence.
+/// Fails with a one-line message unless the operation succeeded.
 pub fn ensure_done(operation: &Operation) -> Result<()> {
     ensure!(
         operation.state() == State::Done,

@@ -52,19 +52,19 @@ const HOSPITALS: usize = 8;
 /// What all stages share.
 struct Demo {
     fleet: Fleet,
-    /// What an application of all hospitals would hold.
+    /// The client that an application serving all hospitals would use.
     service: reeve_client::Fleet,
     hospitals: Vec<Hospital>,
     /// The user's schema, which the hospitals get instead of the example.
     schema: Option<UserSchema>,
     show: DemoReport,
     patients: usize,
-    /// The web service's program, when it is to be played.
+    /// The web service's executable, if the demo includes that stage.
     program: Option<PathBuf>,
     clinic: Option<Clinic>,
 }
 
-/// Gives the demonstration.
+/// Runs the demo.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let schema = schemas::read(args.schema.as_slice(), &args.folder)?.pop();
     Ok(run_tour(&args, schema).await?)

@@ -36,7 +36,7 @@ pub(super) async fn pool(service: &Fleet, hospital: &Hospital) -> Result<PgPool>
     Ok(service.pool(&resolution, Access::Write).await?)
 }
 
-/// Writes one batch of patients, each with encounters; numbers say whose they are.
+/// Writes one batch of patients with their encounters. Patient numbers begin with the hospital's prefix.
 pub(super) async fn write(
     pool: &PgPool,
     hospital: &Hospital,
@@ -76,7 +76,7 @@ async fn fill(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()> 
     Ok(())
 }
 
-/// Counts what a hospital's database holds: all of its own, and nothing that is not.
+/// Checks that a hospital's database holds all of its own patients and no others.
 async fn check(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()> {
     let pool = pool(service, hospital).await?;
     let (database, patients, strangers, visits, odd): (String, i64, i64, i64, i64) = sqlx::query_as(

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Where lines are drawn.
+/// The set of progress lines.
 pub struct ProgressDisplay {
     lines: MultiProgress,
     is_terminal: bool,
 }
 
-/// One piece of work.
+/// The progress line of one task.
 pub struct ProgressLine {
     bar: ProgressBar,
     name: String,
@@ -45,12 +45,12 @@ impl Default for ProgressDisplay {
 }
 
 impl ProgressLine {
-    /// What it is doing now.
+    /// Shows the task's current activity.
     pub fn tell(&self, what: &str) {
         self.bar.set_message(what.to_owned());
     }
 
-    /// How it ended; the line stays.
+    /// Shows the task's result, and leaves the line on the screen.
     pub fn end(&self, how: &str, took: Duration) {
         let ended = format!("{how} in {:.1} s", took.as_secs_f64());
         self.bar.finish_with_message(ended.clone());

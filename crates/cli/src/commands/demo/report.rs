@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-/// The whole performance so far.
+/// The results of the stages so far.
 pub(super) struct DemoReport {
     begun: Instant,
     stage: Instant,
@@ -30,19 +30,19 @@ impl DemoReport {
         say!("\n{}. {title}", self.number);
     }
 
-    /// A row of the table, as long as the stage has taken.
+    /// Adds a summary row with the time since the stage began.
     pub(super) fn row(&mut self, what: &str, how_many: impl Into<String>) {
         self.row_of(what, how_many, self.stage.elapsed());
     }
 
-    /// A row of the table that took its own time.
+    /// Adds a summary row with the given duration.
     pub(super) fn row_of(&mut self, what: &str, how_many: impl Into<String>, took: Duration) {
         let how_many = how_many.into();
         say!("    ✓ {what}: {how_many} ({:.2} s)", took.as_secs_f64());
         self.rows.push(Row { what: what.to_owned(), how_many, took });
     }
 
-    /// The table, and the last line.
+    /// Prints the summary table and the closing line.
     pub(super) fn end(self) {
         let mut table = Table::new();
         table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
@@ -62,7 +62,7 @@ impl DemoReport {
     }
 }
 
-/// A fact worth seeing.
+/// Prints one line under the current stage.
 pub(super) fn say(fact: impl AsRef<str>) {
     say!("    · {}", fact.as_ref());
 }

@@ -25,7 +25,7 @@ use crate::failure::Failure;
 
 /// The context that `reeve` uses from another terminal.
 const CONTEXT: &str = "dev";
-/// For how many days any second can be restored.
+/// The point-in-time recovery window, in days.
 pub(crate) const PITR_DAYS: u32 = 7;
 
 /// Options of the fleet.
@@ -82,7 +82,7 @@ impl Args {
     }
 }
 
-/// Starts the fleet, waits for Ctrl-C, and takes everything away again.
+/// Starts the fleet, waits for Ctrl-C, and shuts the fleet down.
 pub async fn run(args: Args) -> Result<(), Failure> {
     if let Some(url) = args.postgres.as_ref().filter(|_| args.clean) {
         return external::clean(url, args.force).await;
@@ -104,7 +104,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
 }
 
-/// A fleet's configuration files hold absolute paths, so a copy would run on the original's data.
+/// Refuses a moved or copied folder. A fleet's configuration holds absolute paths, so a copy would use the original's
+/// data.
 fn check_not_moved(dir: &Path) -> Result<(), Failure> {
     let config = std::fs::read_to_string(dir.join("n1/registry.toml")).unwrap_or_default();
     let config: toml::Table = config.parse().unwrap_or_default();
@@ -143,7 +144,7 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema], external: Option<&mut Ex
     served
 }
 
-/// Returns when a person or a service manager wants the end.
+/// Waits for a signal to shut down, from the terminal or a service manager.
 pub(crate) async fn shutdown_signal() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -209,7 +210,7 @@ async fn serve(
     std::future::pending().await
 }
 
-/// Onboards those that an earlier run in the same folder has not.
+/// Onboards the sample tenants, except those that an earlier run in the same folder has created.
 async fn onboard_samples(fleet: &Fleet, args: &Args, channel: &str) -> Result<()> {
     let mut wanted = hospitals::draw(args.tenants, &args.regions);
     let present = tenants(fleet).await?;
@@ -227,7 +228,7 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
     Ok(fleet.api().tenants().list_tenants(request).await?.into_inner().tenants)
 }
 
-/// None while a fleet that was kept from an earlier release has yet to raise its cluster version.
+/// A sign-in link for the console. `None` until a fleet persisted by an earlier release has raised its cluster version.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::access::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 
 /// The channel of a folder that was given without a name.
 const DEFAULT_CHANNEL: &str = "app";
-/// A fleet that an earlier release stored takes pushes only once it has raised its cluster version.
+/// A fleet persisted by an earlier release accepts pushes only after it has raised its cluster version.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
 const UPGRADE_POLL: Duration = Duration::from_millis(200);
 
@@ -69,7 +69,7 @@ pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
     if dir.is_empty() {
         return Err("it names no folder; write NAME=DIR or DIR".to_owned());
     }
-    // make, and most shells after `NAME=`, leave a `~` as it is.
+    // Expand `~` here, because `make` does not, and most shells do not after `NAME=`.
     let dir = match (Path::new(dir).strip_prefix("~"), std::env::home_dir()) {
         (Ok(below), Some(home)) => home.join(below),
         _ => dir.into(),

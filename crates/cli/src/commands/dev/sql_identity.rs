@@ -10,7 +10,8 @@ use reeve_local::Fleet;
 
 use crate::{context_file, files};
 
-/// Enrols it and writes a context, both called `name`. The returned future renews its certificate while it is polled.
+/// Enrolls the identity and writes a context, both called `name`. The returned future renews the certificate while it
+/// is polled.
 pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Output = ()> + use<>> {
     let nodes = fleet.addresses();
     let (folder, credentials) = enroll_in_folder(fleet, Role::Service, name).await?;

@@ -14,7 +14,7 @@ const MODE: &str = "only you can change it";
 const PARSES: &str = "it can be read";
 const NAMED: &str = "it selects a cluster";
 
-/// What is meant, and whatever is wrong with the way it is said. None when it is not said.
+/// Returns the checks, and the selected context. The context is `None` if neither the flags nor the file select one.
 pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
     let flags = session.flags();
     let all = [&flags.ca, &flags.cert, &flags.key];
@@ -30,12 +30,12 @@ pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
         }
     };
     let checks = checks.into_iter().map(|check| check.about(ABOUT)).collect();
-    // The flags that were given stand above what the context says.
+    // Flags override the context's values.
     let meant = if found { session.meant().ok() } else { None };
     (checks, meant)
 }
 
-/// Whether the file says which fleet is meant.
+/// Checks the context file. Also returns whether it selects a context.
 pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let shown = path.display();
     let enroll = "start a fleet with `reeve dev`, or enroll with `reeve cluster enroll`";
@@ -92,7 +92,8 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     (checks, is_configured)
 }
 
-/// It says where the key is and whom to trust: who can write it can send this machine to another fleet.
+/// Checks the file's mode. The file names the key and the trusted CA, so write access is enough to redirect the CLI to
+/// another fleet.
 fn mode(path: &Path, mode: u32) -> Check {
     let fix = format!("chmod 600 {}", path.display());
     let message = format!("its mode is {:04o}", mode & 0o7777);

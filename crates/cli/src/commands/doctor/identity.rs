@@ -24,11 +24,11 @@ const KEY: &str = "the key can be read";
 const KEY_MODE: &str = "only you can read the key";
 const MATCH: &str = "the certificate, key and root certificate match";
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate that ends sooner is told, unless it was never good for twice as long.
+/// A certificate gets a warning when less than this is left, or less than half its lifetime if that is shorter.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
 const ROOT_SOON: Duration = Duration::from_secs(90 * 86_400);
 
-/// What is wrong, and the identity itself when it can be used.
+/// Returns the checks, and the credentials if they are usable.
 pub fn diagnose(context: &Context, now: SystemTime) -> (Vec<Check>, Option<Credentials>) {
     let mut checks = Vec::new();
     let root = pem(&context.ca, "root", ROOT, &mut checks);
@@ -57,7 +57,7 @@ pub fn diagnose(context: &Context, now: SystemTime) -> (Vec<Check>, Option<Crede
     };
     checks.push(check);
     let checks = checks.into_iter().map(|check| check.about(ABOUT)).collect();
-    // With one that is over every node would only say so again.
+    // Do not return an expired certificate: every node check would only repeat that error.
     (checks, credentials.filter(|_| is_alive))
 }
 
@@ -117,7 +117,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         let message = format!("it is not valid for another {}", length(early));
         return Check::failed(kind, question, message, "correct this machine's clock, or wait");
     }
-    // It was made to begin that much before it was given out.
+    // Certificates are backdated by `SKEW`, which does not count as lifetime.
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
     let message = format!("{} left", length(left));
     match left < soon.min(life.saturating_sub(SKEW) / 2) {
@@ -126,7 +126,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
     }
 }
 
-/// The key's text, when it is one. Nothing of it is ever told.
+/// Reads the key, and returns its text if it is valid. No check's message includes any of it.
 fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String>> {
     let text = match fs::read_to_string(path) {
         Ok(text) => zeroize::Zeroizing::new(text),
@@ -187,7 +187,7 @@ fn together(chain: &str, key: &str, root: &str) -> (Check, Option<Credentials>) 
     (Check::failed(kind, MATCH, message, fix), None)
 }
 
-/// In the largest unit that says enough.
+/// Formats a duration in a suitable unit.
 fn length(length: Duration) -> String {
     match length {
         length if length < Duration::from_secs(7_200) => format!("{} min", length.as_secs() / 60),

@@ -33,11 +33,11 @@ pub struct Doctor {}
 #[serde(rename_all = "snake_case")]
 pub enum Level {
     Ok,
-    /// Good to know.
+    /// For information only.
     Note,
     Warning,
     Failure,
-    /// What it rests on is not well.
+    /// A check that it depends on has failed.
     Skipped,
 }
 
@@ -53,16 +53,16 @@ impl Level {
     }
 }
 
-/// One question and what came of it.
+/// One check and its result.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
-    /// What is asked about: `configuration`, `identity`, or a node's address.
+    /// What is checked: `configuration`, `identity`, or a node's address.
     pub about: String,
-    /// A stable word.
+    /// A stable identifier for scripts.
     pub kind: &'static str,
     pub question: String,
     pub result: Level,
-    /// What was seen.
+    /// A message with what the check found.
     pub told: String,
     pub fix: String,
 }

@@ -24,7 +24,7 @@ const KNOWS: &str = "it accepts your identity";
 const CLOCK: &str = "its clock and this machine's agree";
 const VERSION: &str = "it runs the same version as this program";
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Who is turned away hears it at once; who is let in may hear nothing yet.
+/// How long to wait for a TLS refusal. A node refuses at once, but may send nothing to a client that it accepts.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const STEPS: [(&str, &str); 6] = [
@@ -36,7 +36,7 @@ const STEPS: [(&str, &str); 6] = [
     ("node_version", VERSION),
 ];
 
-/// One step after the other; behind one that fails nothing can be seen.
+/// Runs the checks in order. After a failure, the remaining checks are skipped.
 pub async fn diagnose(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
     let mut checks = walk(address, credentials).await;
     for (kind, question) in STEPS {
@@ -107,11 +107,11 @@ async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check
     let connector = connector(credentials, ExpectedNode::AnyNode);
     let connector = connector.map_err(|error| failed((error.to_string(), "")))?;
     let mut stream = connector.dial(host, port).await.map_err(|error| failed(story(&error)))?;
-    // A caller who is not welcome is told so behind the handshake.
+    // A node refuses a client certificate only after the handshake has completed, so try to read.
     let mut byte = [0];
     match timeout(REFUSAL_TIMEOUT, stream.read(&mut byte)).await {
         Ok(Err(error)) if of_tls(&error).is_some() => Err(failed(story(&error))),
-        // Who falls silent or breaks off has proved who it is all the same; the next question is whether it answers.
+        // A node that stays silent or disconnects has still proved its identity. The next check tests its API.
         _ => Ok(Check::ok(kind, PROOF, "")),
     }
 }
@@ -120,7 +120,7 @@ fn of_tls(error: &Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// What went wrong with a handshake, and what to do.
+/// Returns a description of a handshake error, and its fix.
 fn story(error: &Error) -> (String, &'static str) {
     let is_late = error.kind() == ErrorKind::TimedOut;
     let no_tls = "check that this is a node's API port, and that no proxy interferes with TLS";
@@ -154,7 +154,7 @@ fn story(error: &Error) -> (String, &'static str) {
     }
 }
 
-/// What it says to this identity. A role that may not ask for more is told so.
+/// Checks API access, the clock and the version. The last two become notes if the role may not read the node's status.
 async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
     let failed = |failure: Failure| {
         let message = [failure.what, failure.why].into_iter().filter(|part| !part.is_empty());
@@ -190,7 +190,7 @@ async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check
     Ok(checks)
 }
 
-/// Its clock was read at some moment between asking and hearing.
+/// Checks the clock skew. The node read its clock at some time between `before` and `after`.
 pub(super) fn clock(theirs: Option<prost_types::Timestamp>, before: SystemTime, after: SystemTime) -> Check {
     let theirs = theirs.and_then(|time| SystemTime::try_from(time).ok());
     let Some(theirs) = theirs else {

@@ -20,7 +20,7 @@ use crate::context_file::{Context, Contexts};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A cluster's keys, and a folder with an identity of it.
+/// A cluster's keys, and a folder with one of its identities.
 struct TestCluster {
     name: &'static str,
     root: Authority,
@@ -30,7 +30,7 @@ struct TestCluster {
 
 impl TestCluster {
     fn founded(name: &'static str) -> TestCluster {
-        // Long enough ago for a certificate that ended yesterday.
+        // Early enough to issue a certificate that expired yesterday.
         let then = SystemTime::now() - 30 * DAY;
         let root = ca::root(name, then).unwrap();
         let issuing = ca::issuing(&root, name, then).unwrap();
@@ -76,7 +76,7 @@ impl TestCluster {
         identity::diagnose(&self.context(), SystemTime::now()).1.unwrap()
     }
 
-    /// A node's door, at which nothing is ever said.
+    /// Starts a listener that completes TLS handshakes as a node, but serves no API.
     async fn node(&self, who: &str, usage: &Usage, ttl: Duration, at: SystemTime) -> SocketAddr {
         let (chain, key) = self.leaf(who, usage, ttl, at);
         let credentials = Credentials::from_pem(&chain, &key, &self.root.cert_pem).unwrap();
@@ -95,17 +95,17 @@ fn node_usage() -> Usage {
 
 fn of<'a>(checks: &'a [Check], kind: &str) -> &'a Check {
     let found = checks.iter().find(|check| check.kind == kind);
-    found.unwrap_or_else(|| panic!("nobody asked about {kind}: {checks:#?}"))
+    found.unwrap_or_else(|| panic!("there is no check {kind}: {checks:#?}"))
 }
 
-/// That this check alone is not well, and those that rest on it were not looked at.
+/// Asserts that only this check has a problem, and that all others passed or were skipped.
 fn only(checks: &[Check], kind: &str, level: Level, message: &str) {
     let found = of(checks, kind);
     assert_eq!(found.result, level, "{found:?}");
     assert!(found.told.contains(message), "{found:?}");
     assert!(!found.fix.is_empty(), "{found:?} does not say what to do");
     for other in checks.iter().filter(|other| other.kind != kind) {
-        assert!(matches!(other.result, Level::Ok | Level::Skipped), "{other:?} beside {kind}");
+        assert!(matches!(other.result, Level::Ok | Level::Skipped), "{other:?} in addition to {kind}");
     }
 }
 
@@ -114,7 +114,7 @@ fn all_well(checks: &[Check]) {
 }
 
 #[test]
-fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
+fn a_valid_identity_passes_and_its_key_is_never_printed() {
     let hospital = TestCluster::founded("hospital");
     let checks = hospital.run_checks();
     all_well(&checks);
@@ -128,7 +128,7 @@ fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
 }
 
 #[test]
-fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
+fn an_expired_expiring_or_not_yet_valid_certificate_is_reported() {
     let hospital = TestCluster::founded("hospital");
     let now = SystemTime::now();
     let aged = |ttl: Duration, at: SystemTime| {
@@ -137,12 +137,12 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
     };
     only(&aged(DAY, now - 2 * DAY), "certificate_lives", Level::Failure, "it expired 24 h ago");
     let context = hospital.context();
-    assert!(identity::diagnose(&context, now).1.is_none(), "nobody is asked with one that is over");
+    assert!(identity::diagnose(&context, now).1.is_none(), "an expired certificate is not used");
     only(&aged(30 * DAY, now - 25 * DAY), "certificate_lives", Level::Warning, "4 days left");
     only(&aged(8 * HOUR, now - 5 * HOUR), "certificate_lives", Level::Warning, "left");
     all_well(&aged(8 * HOUR, now - 3 * HOUR));
     only(&aged(DAY, now + 5 * HOUR), "certificate_lives", Level::Failure, "not valid for another");
-    // The root is the same, with more time to do something about it.
+    // The root is checked in the same way, but its warning comes earlier.
     let root = identity::diagnose(&context, now + (3_650 - 30 - 60) * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Warning);
     let root = identity::diagnose(&context, now + 3_650 * DAY).0;
@@ -150,7 +150,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
 }
 
 #[test]
-fn a_key_that_others_may_read_is_told() {
+fn a_key_that_others_can_read_is_reported() {
     let hospital = TestCluster::founded("hospital");
     for mode in [0o640, 0o604, 0o620] {
         fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(mode)).unwrap();
@@ -161,7 +161,7 @@ fn a_key_that_others_may_read_is_told() {
 }
 
 #[test]
-fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
+fn missing_or_invalid_files_are_reported() {
     let hospital = TestCluster::founded("hospital");
     let context = hospital.context();
     for (path, kind) in [(&context.ca, "root"), (&context.cert, "certificate"), (&context.key, "key")] {
@@ -177,7 +177,7 @@ fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
 }
 
 #[test]
-fn files_that_do_not_go_together_are_told_with_the_odd_one() {
+fn mismatched_files_are_reported_with_the_wrong_one_named() {
     let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
     let context = hospital.context();
     let key = fs::read(&context.key).unwrap();
@@ -200,7 +200,7 @@ fn configured(dir: &Path, text: &str, mode: u32) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
+fn the_context_file_must_exist_be_private_parse_and_select_a_fleet() {
     let dir = tempfile::tempdir().unwrap();
     let hospital = TestCluster::founded("hospital");
     let contexts = Contexts {
@@ -232,7 +232,7 @@ fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
+async fn a_closed_port_or_an_unknown_host_is_reported() {
     let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -252,7 +252,7 @@ async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
 }
 
 #[tokio::test]
-async fn who_answers_without_tls_is_told() {
+async fn a_server_without_tls_is_reported() {
     let hospital = TestCluster::founded("hospital");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -268,7 +268,7 @@ async fn who_answers_without_tls_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
+async fn a_node_certificate_with_a_wrong_root_or_name_or_past_expiry_is_reported() {
     let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let now = SystemTime::now();
@@ -287,7 +287,7 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
     only(&diagnose(clinic).await, "node_certificate", Level::Failure, "belongs to cluster \"clinic\"");
     let person = hospital.node("person/eve", &usage, HOUR, now).await;
     only(&diagnose(person).await, "node_certificate", Level::Failure, "where a node was expected");
-    // Of this cluster, and fit: what it does not say is the next check's.
+    // A valid node certificate passes. The missing API fails the next check.
     let fit = hospital.node("node/1", &node_usage(), HOUR, now).await;
     let checks = diagnose(fit).await;
     assert_eq!(of(&checks, "node_certificate").result, Level::Ok);
@@ -295,9 +295,9 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_turns_this_certificate_away_is_told() {
+async fn a_node_that_refuses_the_client_certificate_is_reported() {
     let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
-    // It trusts another root than the one that its own certificate is from.
+    // The node trusts a root other than the one that issued its own certificate.
     let (chain, key) = hospital.leaf("node/1", &node_usage(), HOUR, SystemTime::now());
     let node = Credentials::from_pem(&chain, &key, &hospital.root.cert_pem).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -312,11 +312,11 @@ async fn a_node_that_turns_this_certificate_away_is_told() {
 }
 
 #[test]
-fn clocks_that_differ_and_versions_that_differ_are_told() {
+fn clock_skew_and_version_differences_are_reported() {
     let now = SystemTime::now();
     let clock = |theirs: SystemTime| node::clock(Some(theirs.into()), now, now + Duration::from_secs(2));
     assert_eq!(clock(now).result, Level::Ok);
-    assert_eq!(clock(now + Duration::from_secs(6)).result, Level::Ok, "the answer took two of them");
+    assert_eq!(clock(now + Duration::from_secs(6)).result, Level::Ok, "the call itself took 2 s");
     let ahead = clock(now + Duration::from_secs(9));
     assert_eq!((ahead.result, ahead.told.as_str()), (Level::Warning, "7.0 s apart"));
     let behind = clock(now - Duration::from_secs(60));
@@ -327,7 +327,7 @@ fn clocks_that_differ_and_versions_that_differ_are_told() {
 }
 
 #[test]
-fn a_page_has_a_mark_for_each_and_a_warning_is_no_failure() {
+fn the_output_marks_each_check_and_a_warning_is_not_a_failure() {
     let check = |kind, result| Check::new(kind, "is it", result).message("seen").fix("do").about("identity");
     let examined = DoctorReport::of(vec![
         check("a", Level::Ok),

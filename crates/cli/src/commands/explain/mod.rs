@@ -40,15 +40,15 @@ struct Explanation {
     fix: &'static str,
 }
 
-/// Whether asking again helps.
+/// Whether a retry helps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Retry {
-    /// As it is, also at once.
+    /// The same request can be retried immediately.
     Yes,
-    /// As it is, after the pause that the error tells.
+    /// The same request can be retried after the delay that the error gives.
     Later,
-    /// Not as it is.
+    /// The same request would fail again.
     No,
 }
 
@@ -150,7 +150,7 @@ fn code_name(code: Code) -> String {
     name
 }
 
-/// `[text](where)` is its text alone: where it leads is another page.
+/// Replaces each Markdown link with its text, since the target is a page of the manual.
 fn without_links(text: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_is_explained_and_everything_explained_is_one() {
+    fn explanations_and_error_reasons_match_one_to_one() {
         let known = (1..1_000).filter_map(|number| ErrorReason::try_from(number).ok());
         let mut known: Vec<&str> = known.map(reason_name).collect();
         let mut explained: Vec<&str> = all().iter().map(|one| one.reason).collect();
@@ -278,20 +278,20 @@ mod tests {
     }
 
     #[test]
-    fn each_says_what_it_means_what_to_do_and_whether_to_ask_again() {
+    fn each_explanation_has_a_meaning_a_fix_and_retry_advice() {
         for one in all() {
             assert!(one.meaning.len() > 15, "{one:?}");
             assert!(!one.meaning.contains("](") && !one.meaning.contains("##"), "{one:?}");
             assert!(!one.fix.is_empty(), "{one:?}");
             assert!(one.exit > 0, "{one:?}");
-            // What a program may send again as it is, is what a script sees as 6; a full region is a conflict to it.
+            // Retryable reasons exit with 6. The exception is NO_CAPACITY, which exits as a conflict.
             let again = one.retry != Retry::No;
             assert_eq!(again, one.exit == 6 || one.reason == "NO_CAPACITY", "{one:?}");
         }
     }
 
     #[test]
-    fn a_link_is_its_text() {
+    fn links_are_replaced_by_their_text() {
         let text = "Mend it ([isolation.md](isolation.md)); `claims[2].key` [stays";
         assert_eq!(without_links(text), "Mend it (isolation.md); `claims[2].key` [stays");
         let code = "metadata `claims[2]`, see [limits.md](limits.md)";
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_near_miss_is_told() {
+    fn a_similar_reason_is_suggested() {
         assert!(unknown("TENANT_MISSING").fix.contains("did you mean TENANT_"));
         assert!(unknown("A_01AB").fix.contains("`reeve alert get a_01ab`"));
         assert!(unknown("XYZZY").fix.starts_with("`reeve explain list`"));

@@ -22,7 +22,7 @@ pub(super) fn codes() -> Vec<OperationReason> {
     rows(CODES).collect()
 }
 
-/// A code or a SQLSTATE that has a row of its own; any other SQLSTATE by its class.
+/// Looks up a code or a SQLSTATE. A SQLSTATE without a row of its own is explained by its class.
 pub(super) fn find(wanted: &str) -> Option<OperationReason> {
     let mut listed = rows(CODES).chain(rows(SQLSTATES));
     listed.find(|row| row.reason == wanted).or_else(|| by_class(wanted))

@@ -1,4 +1,4 @@
-//! `reeve group dismiss-wal`: ends the report of a member's diverged WAL.
+//! `reeve group dismiss-wal`: dismisses the report of a member's diverged WAL.
 
 use clap::Args;
 use reeve_client::v1::manage_replication_request::Action;

@@ -122,7 +122,7 @@ pub(super) struct Change<'a> {
     pub reason: &'a str,
     pub trial: DryRunArgs,
     pub accept_data_loss: bool,
-    /// What did not happen, if it is refused.
+    /// The start of the error message if the call is refused.
     pub unchanged: String,
 }
 
@@ -144,7 +144,7 @@ impl Change<'_> {
         }
     }
 
-    /// Prints the group with this status. In a dry run, `would` says what the change would do.
+    /// Prints the group with this status. In a dry run, `would` describes the change.
     pub(super) async fn print(
         &self,
         session: &Session,
@@ -156,7 +156,7 @@ impl Change<'_> {
         };
         let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
         let replication = Some(match self.trial.dry_run && !is_setting {
-            // The answer is the first moment of the change, in which a healthy group looks broken.
+            // Show the current state. The response shows the start of the change, when a healthy group looks broken.
             true => Replication::from(&ReplicationStatus {
                 durability: status.durability,
                 ..super::status::replication(session, self.group).await?
@@ -166,7 +166,7 @@ impl Change<'_> {
         self.trial.print(session, would, GroupDetail { group, replication })
     }
 
-    /// Sends the change, waits until `pending` names nothing that is left to do, and prints the group.
+    /// Sends the change, waits until `pending` reports no remaining work, and prints the group.
     async fn run(
         &self,
         session: &Session,
@@ -298,7 +298,7 @@ impl Standby {
     }
 }
 
-/// Asks for a confirmation, and compares it here. A dry run needs none.
+/// Asks for a confirmation, and checks it in the CLI. A dry run needs none.
 pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<(), Failure> {
     if given.is_none() && trial.dry_run || confirmed(given, stake, trial)? == stake.expected {
         return Ok(());

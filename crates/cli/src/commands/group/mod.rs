@@ -147,14 +147,14 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// One group.
+/// Fetches one group.
 pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure> {
     let request = v1::GetGroupRequest { group: name.to_owned(), ..Default::default() };
     let answer = session.api()?.groups().get_group(session.ask(request)).await?;
     Ok(answer.into_inner().group.map(Shown::from))
 }
 
-/// Refuses what a group cannot do, before the user is asked to confirm it. The registry would refuse it too.
+/// Fails if the group lacks the feature, before the user is asked to confirm. The registry would refuse it too.
 async fn require(name: &str, feature: Feature, session: &Session) -> Result<(), Failure> {
     let external = get(name, session).await?.and_then(|group| group.external);
     let mut features = external.iter().flat_map(|external| &external.features);
@@ -214,12 +214,12 @@ fn print(
     }
 }
 
-/// The groups of a region, or of all of them.
+/// Fetches the groups of a region, or of all regions.
 pub async fn all(session: &Session, region: &str) -> Result<Groups, Failure> {
     list(session, region, None).await
 }
 
-/// The same at a read level.
+/// Like [`all`], with a read level.
 pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) -> Result<Groups, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {

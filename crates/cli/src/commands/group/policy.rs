@@ -73,7 +73,7 @@ fn priority(text: &str) -> Result<u8, String> {
     }
 }
 
-/// In lower case, and empty if it is the word that removes the value.
+/// Converts a flag's value to lower case. Returns an empty string for `removes`, the keyword that clears the value.
 fn value(text: &str, removes: &str) -> String {
     Some(text.to_ascii_lowercase()).filter(|text| text != removes).unwrap_or_default()
 }

@@ -81,7 +81,7 @@ pub(super) async fn failover(args: Failover, session: &Session) -> Result<(), Fa
     let action = Action::Failover(request::Failover {
         to: args.promotion.to.clone().unwrap_or_default(),
         accept_data_loss: args.accept_data_loss,
-        // `run` asks for it before it sends this.
+        // `run` asks the user for this confirmation before it sends the request.
         confirm: if args.accept_data_loss { args.promotion.group.clone() } else { String::new() },
     });
     run(args.promotion, action, session).await
@@ -114,7 +114,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
     let new = primary(session, group).await?;
     let after = wait::for_rejoin(session, group, &old, after).await;
-    // A request that was repeated by its id has had its effect before this run began.
+    // A request that repeats an earlier request id may already have taken effect.
     let is_repeat = session.flags().request_id.is_some() && begun.phase() == ReplicationPhase::Steady;
     let old = match after.history.first() {
         Some(last) if is_repeat => &last.from,
@@ -156,7 +156,7 @@ fn review_risk(
             Some("commits that the new primary has not received would be lost".to_owned())
         }
         (_, None) => return Ok(()),
-        // The registry refuses this one.
+        // The registry refuses this case, so there is nothing to confirm.
         (Action::Failover(_), Some(_)) => None,
         (_, Some(region)) => Some(format!("the primary of {} would move to region {region}", args.group)),
     };

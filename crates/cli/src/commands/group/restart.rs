@@ -45,7 +45,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     if options.trial.dry_run || options.no_wait {
         let would = format!("PostgreSQL of {group} would be restarted{order}");
         let shown = match options.trial.dry_run {
-            // The answer shows the restart as requested.
+            // A dry run's response shows the restart as requested, so fetch the real state.
             true => wait::fetch(session, &group).await?,
             false => before,
         };

@@ -41,7 +41,7 @@ pub(super) async fn run(args: SlowStatements, session: &Session) -> Result<(), F
     super::policy::send(&args.group, action, &args.reason, args.trial, what, session).await
 }
 
-/// Zero stands for off. A bare number is milliseconds, as in PostgreSQL's settings.
+/// Parses a threshold. `off` returns zero, and a bare number is in milliseconds, as in PostgreSQL's settings.
 fn threshold(text: &str) -> Result<Duration, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(Duration::ZERO);

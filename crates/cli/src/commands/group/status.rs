@@ -11,22 +11,23 @@ use super::views::replication::{GroupDetail, History, Replication};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// A node without a leader holds a call until its deadline. After this time, `group get` shows what it can without one.
+/// How long `group get` waits for a leader before it shows what it can without one. A node without a leader would hold
+/// the call until its deadline.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request that does not wait long for a leader, unless `--timeout` says so.
+/// A request with the short `LEADER_TIMEOUT`, unless `--timeout` is given.
 fn brief<T>(session: &Session, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(session.flags().timeout.unwrap_or(LEADER_TIMEOUT));
     request
 }
 
-/// The group's replication, as the leader knows it.
+/// The group's replication status, from the registry's leader.
 pub async fn replication(session: &Session, group: &str) -> Result<v1::ReplicationStatus, Failure> {
     fetch(session, session.ask(request_for(group))).await
 }
 
-/// The same, without a long wait for a leader.
+/// Like [`replication`], without a long wait for a leader.
 pub async fn replication_now(session: &Session, group: &str) -> Result<v1::ReplicationStatus, Failure> {
     fetch(session, brief(session, request_for(group))).await
 }
@@ -52,7 +53,8 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
         Ok(group) if group.external.is_some() => return session.print(&group),
-        // After a restore it may wait for a forgotten standby. An older registry does not know the call.
+        // After a registry restore, even a group of one may be waiting for a standby that the registry no longer knows.
+        // Errors are ignored, because an older registry lacks the call.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());
@@ -78,7 +80,7 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     session.print(&WithDisks::new(GroupDetail { group, replication }, usage))
 }
 
-/// Empty if the registry does not answer, or is too old to know it.
+/// Fetches the group's disk usage. Empty if the registry does not respond, or is too old to report it.
 async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageResponse, Failure> {
     let request = v1::GetGroupUsageRequest { group: group.to_owned() };
     match session.api()?.usage().get_group_usage(brief(session, request)).await {

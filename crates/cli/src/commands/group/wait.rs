@@ -11,10 +11,11 @@ use crate::session::Session;
 const POLL: Duration = Duration::from_millis(200);
 /// After this time the command prints which agent it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// A rewind or a clone can take much longer, and the change of primary has succeeded without it.
+/// How long to wait for a former primary to rejoin. A rewind or a clone can take much longer, but the promotion has
+/// already succeeded.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The group's settings and their state now.
+/// Fetches the group's settings and their current state.
 pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
     let request = v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api()?.groups().get_group_config(session.ask(request)).await?.into_inner();
@@ -57,7 +58,7 @@ pub(super) async fn until_done(
     interruptible(session, &group, "config get", polling).await
 }
 
-/// Polls until `pending` names nothing that is left to wait for, and prints each new thing that it names.
+/// Polls until `pending` reports no remaining work, and prints each new item that it reports.
 pub(super) async fn for_replication(
     session: &Session,
     group: &str,
@@ -84,7 +85,7 @@ pub(super) async fn for_replication(
     interruptible(session, group, "get", polling).await
 }
 
-/// Gives a former primary a moment to stream again, which the next switchover or failover needs. It cannot fail.
+/// Waits briefly for a former primary to stream again, which the next switchover or failover needs. Never fails.
 pub(super) async fn for_rejoin(
     session: &Session,
     group: &str,
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_former_primary_that_is_on_its_way_back_is_waited_for() {
+    fn only_a_former_primary_that_is_rejoining_is_waited_for() {
         for (new, old, region, streaming, in_quorum, expected) in [
             (Primary, Stopped, "vn", false, false, true),
             (Primary, Standby, "vn", true, false, true),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 
 const FORMAT: u64 = 1;
-/// Only the invitation of an external group's agent has it, so that release 0.2 refuses that one and reads the others.
+/// The format of an external agent's invitation, which release 0.2 must refuse. Other invitations keep `FORMAT`.
 const FORMAT_EXTERNAL: u64 = 2;
 
 /// It holds secrets, so it has no `Debug`.
@@ -35,10 +35,10 @@ pub enum Role {
     },
     Agent {
         token: String,
-        /// It is its group's primary, so it must not come back with an empty data directory.
+        /// The agent is its group's primary, so it must not rejoin with an empty data directory.
         is_primary: bool,
     },
-    /// An agent of an external group. Its settings name where the account's password is, and do not hold it.
+    /// An agent of an external group. Its settings say where to find the account's password, but do not contain it.
     ExternalAgent {
         token: String,
         server_ca: String,
@@ -57,7 +57,7 @@ impl Invitation {
         }
     }
 
-    /// Errors quote nothing of the content.
+    /// Errors never quote the content.
     pub fn parse(bytes: &[u8]) -> Result<Invitation, Failure> {
         let unusable = |why: &str, fix| Failure::usage("the invitation cannot be used", why).fix(fix);
         let again = "create it with `reeve host invite`, and copy all of it";

@@ -23,7 +23,7 @@ use crate::files;
 use crate::output::time;
 use crate::session::{Session, duration};
 
-/// How long a cluster that may not exist yet gets to answer.
+/// How long to wait for a response from a cluster that may not exist yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a standby's invitation waits for the first report of a new primary.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);

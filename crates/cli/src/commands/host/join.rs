@@ -24,7 +24,7 @@ use crate::session::Session;
 
 const INVITATION_BYTES_MAX: u64 = 1 << 20;
 const CONFIG_HEADER: &str = "# Written by `reeve host join`. You may edit it; it is never overwritten.\n";
-/// An existing configuration is kept if it agrees with the invitation in these.
+/// An existing configuration is kept if it matches the invitation in these keys.
 const IDENTIFYING: [&str; 9] = [
     "cluster",
     "advertise.api",
@@ -100,7 +100,8 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
         host.keep_root_key(root_key)?;
     }
-    // An external server is checked with these files. If it is refused, a corrected invitation must not meet them.
+    // These files are needed to check an external server. They are removed if the join fails, so that they do not
+    // conflict with a corrected invitation.
     let mut on_trial = Vec::new();
     if let Role::ExternalAgent { server_ca, .. } = &invitation.role {
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
@@ -117,7 +118,7 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     } else {
         let joined = host.layout.as_owner(|| host.join(&invitation));
         for file in on_trial.iter().filter(|_| joined.is_err()) {
-            // The next attempt names a file that is left.
+            // If the removal fails, the next attempt reports the leftover file.
             let _ = fs::remove_file(file);
         }
         session.say(&joined?);
@@ -174,7 +175,7 @@ struct Host {
 }
 
 impl Host {
-    /// Whether it has an identity that it can start with.
+    /// Whether this host already has an identity that it can start with.
     fn is_member(&self, role: &Role) -> Result<bool, Failure> {
         let data_dir = self.path("data_dir")?;
         let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
@@ -195,7 +196,8 @@ impl Host {
         Ok(identity.load().is_ok() && !identity.has_expired())
     }
 
-    /// Refuses, before the token is spent, an agent whose new PostgreSQL would be a mistake or could not start.
+    /// Fails if the agent should not create a new PostgreSQL instance, or could not start it. Runs before the token is
+    /// spent.
     fn check_postgres(&self, role: &Role) -> Result<(), Failure> {
         let Role::Agent { is_primary, .. } = role else {
             return Ok(());
@@ -246,7 +248,7 @@ impl Host {
         }
     }
 
-    /// Writes the provider's CA if its file is missing, and then returns that file.
+    /// Writes the provider's CA if its file is missing. Returns the path only if it wrote the file.
     fn keep_server_ca(&self, pem: &str, is_config_new: bool) -> Result<Option<PathBuf>, Failure> {
         let path = self.path("external.ca_file")?;
         if !path.exists() {
@@ -262,7 +264,7 @@ impl Host {
         }
     }
 
-    /// Names what the invitation asks for and an existing configuration overrides.
+    /// Reports the invitation's settings that an existing configuration overrides.
     fn report_kept_settings(
         &self,
         invitation: &Invitation,
@@ -320,7 +322,7 @@ impl Host {
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()?;
-            // If it exits before it has read the token, its own error is the one to show.
+            // If the child exits before it has read the token, show its error instead of the write error.
             let _ = child.stdin.take().map(|mut stdin| stdin.write_all(token.as_bytes()));
             child.wait_with_output()
         };
@@ -371,7 +373,7 @@ fn holds_ca(path: &Path, pem: &str) -> bool {
     reeve_pki::server_ca::read(path).is_ok_and(|kept| kept == pem)
 }
 
-/// Whatever the umask is, the service's user can read the file.
+/// Writes a file that the service's user can read, regardless of the umask.
 fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
     write(path, text, None)?;
     let readable = fs::set_permissions(path, Permissions::from_mode(0o644));

@@ -23,7 +23,7 @@ pub enum Service {
 }
 
 impl Service {
-    /// Of the package and of its systemd unit.
+    /// The name of the package and of its systemd unit.
     pub fn name(self) -> &'static str {
         match self {
             Service::Registry => "reeve-registry",
@@ -61,7 +61,7 @@ pub struct Layout {
     pub root_key: PathBuf,
     state_dir: PathBuf,
     socket_dir: PathBuf,
-    /// The service's user and group id, unless it runs as this process's.
+    /// The service's user and group id. `None` if it runs as this process's user.
     pub owner: Option<(u32, u32)>,
 }
 
@@ -126,11 +126,12 @@ impl Layout {
         }
     }
 
-    /// Creates the state folder. An existing one is given to the service only if it is empty, like a new volume.
+    /// Creates the state folder. An existing folder's owner is changed only if it is empty, like a new volume.
     pub fn make_state_dir(&self) -> anyhow::Result<()> {
         let dir = &self.state_dir;
         let make = || {
-            // An agent that runs as root starts PostgreSQL as another user, who must get to its data directory.
+            // An agent that runs as root starts PostgreSQL as another user, which must be able to reach its data
+            // directory.
             let mode = if self.owner.is_some() { 0o700 } else { 0o711 };
             DirBuilder::new().recursive(true).mode(mode).create(dir)?;
             let is_empty = fs::read_dir(dir)?.flatten().all(|entry| entry.file_name() == "lost+found");

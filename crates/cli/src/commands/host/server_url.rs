@@ -1,6 +1,6 @@
 //! Parses an external server's address, in the forms that providers' consoles show.
 //!
-//! Errors quote nothing of it, since it may hold a password.
+//! Errors never quote the address, since it may hold a password.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use reeve_database::libpq::conninfo::{self, ConnInfo};
 
 use super::invite::host;
 
-/// Consoles add these, and the agent has its own values for them.
+/// Parameters that providers' consoles add. They are ignored, because the agent sets its own values.
 const UNUSED: [&str; 6] = [
     "application_name",
     "channel_binding",
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_of_consoles_are_read() {
+    fn the_formats_that_provider_consoles_show_are_parsed() {
         for (typed, host, port, user) in [
             ("postgres://admin@db.example:6000", "db.example", Some(6000), Some("admin")),
             (" 'PostgreSQL://Admin:@DB.example./' ", "db.example", None, Some("Admin")),

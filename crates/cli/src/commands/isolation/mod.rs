@@ -18,7 +18,7 @@ use crate::output::operation::Operation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// A round of the audit is due every minute; an instance without one for three has proved nothing lately.
+/// The isolation check runs every minute. An instance without a completed check for three minutes counts as unchecked.
 const ROUND_AGE_MAX_MS: u64 = 180_000;
 
 #[derive(Debug, Args)]
@@ -87,7 +87,7 @@ async fn report(args: ReportArgs, session: &Session) -> Result<(), Failure> {
     verdict(&report)
 }
 
-/// What is found, over as many pages as it takes.
+/// Fetches all pages of findings.
 async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
@@ -109,12 +109,12 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
     Ok(report)
 }
 
-/// Whether a round of the audit ended there lately.
+/// Whether the instance has completed an isolation check recently.
 fn was_checked(one: &InstanceCheck) -> bool {
     one.last_round_ms.is_some_and(|ago| ago <= ROUND_AGE_MAX_MS)
 }
 
-/// Nothing found where nobody looked is no good news.
+/// Fails if a finding is open, or if an instance was not checked recently.
 fn verdict(report: &Report) -> Result<(), Failure> {
     let open = report.open();
     let unseen = report.audited.iter().filter(|one| !was_checked(one));
@@ -144,14 +144,14 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
     }
     let (mut scans, mut unseen, mut left) = (Vec::new(), 0, Ok(()));
     for (i, tenant) in wanted.iter().enumerate() {
-        // Each is a change of its own: only the first can go by the name that the caller gave.
+        // Each scan needs its own request id, so only the first uses the one from `--request-id`.
         let request_id = match i {
             0 => session.request_id(),
             _ => reeve_client::request_id(),
         };
         match scan_one(tenant, args.scheduling, request_id, session).await {
             Ok(scan) => scans.push(scan),
-            // Who named one is told about that one.
+            // If only one tenant was named, its error is the command's error.
             Err(failure) if wanted.len() == 1 && !args.all => return Err(failure),
             Err(failure) if failure.exit == Exit::Interrupted => {
                 left = Err(failure);
@@ -168,7 +168,7 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
     left.and_then(|()| all_stand(&scans, unseen))
 }
 
-/// What could not be looked at proves nothing.
+/// Fails if a tenant failed its scan or could not be scanned.
 fn all_stand(scans: &Scans, unseen: usize) -> Result<(), Failure> {
     let all = scans.scans.len() + unseen;
     let what = match (scans.broken(), unseen) {
@@ -183,13 +183,13 @@ fn all_stand(scans: &Scans, unseen: usize) -> Result<(), Failure> {
     Err(Failure::new(Exit::Found, what, "the details are listed above").fix(fix))
 }
 
-/// What would be looked at.
+/// The scans that a dry run would start.
 #[derive(Serialize)]
 struct Plan {
     operations: Vec<Operation>,
 }
 
-/// Asks for each scan without beginning it.
+/// Validates each scan without starting it.
 async fn plan(wanted: &[String], scheduling: SchedulingArgs, session: &Session) -> Result<(), Failure> {
     let mut operations = Vec::new();
     for tenant in wanted {

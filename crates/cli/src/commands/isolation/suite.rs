@@ -44,7 +44,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     for tenant in tenants {
         scanned.push(scanned_case(tenant, session).await?);
     }
-    // After the scans: what they let open is in it.
+    // Fetch the findings after the scans, to include any that the scans opened.
     let report = findings(&ReportArgs::default(), session).await?;
     let suites = [
         Suite { name: "instances", cases: instances(&report) },
@@ -59,9 +59,9 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     verdict(&suites)
 }
 
-/// Puts a failure in the file until the run has ended: what an earlier one passed proves nothing of this one.
+/// Writes a failing report until the run ends, so that an interrupted run cannot leave an earlier passing report.
 fn forget(path: &Path) -> std::io::Result<()> {
-    // A pipe or a terminal keeps nothing, and would be told twice.
+    // A pipe or a terminal holds no earlier report, and would receive two documents.
     if path.exists() && !path.is_file() {
         return Ok(());
     }
@@ -107,7 +107,7 @@ fn instances(report: &Report) -> Vec<Case> {
     report.audited.iter().map(case).collect()
 }
 
-/// Each that is open, or that none is.
+/// One failed case per open finding, or one passed case if none is open.
 fn open_findings(report: &Report) -> Vec<Case> {
     let open = report.findings.iter().filter(|finding| finding.close_time.is_empty());
     let mut cases: Vec<Case> = open
@@ -129,7 +129,7 @@ fn open_findings(report: &Report) -> Vec<Case> {
     cases
 }
 
-/// A tenant's scan. One that could not be made is a case, too, and the others go on, unless somebody left.
+/// Scans one tenant. A scan that cannot run becomes an unproved case; only Ctrl-C stops the suite.
 async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure> {
     let began = Instant::now();
     let scanned = scan_one(&tenant, SchedulingArgs::queued(), reeve_client::request_id(), session).await;
@@ -141,7 +141,7 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
     Ok(Case { name: tenant, seconds: began.elapsed().as_secs_f64(), verdict, seen })
 }
 
-/// A refusal between two successes is a pass, what was found is a failure, and all else proves nothing.
+/// A successful scan passes, and a leak or a finding fails. Any other result, or a skipped check, is unproved.
 fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
     let skipped = scan.proof.iter().find(|line| line.contains(ESCAPES_NOT_CHECKED));
@@ -153,7 +153,7 @@ fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     (verdict, scan.proof)
 }
 
-/// The cases on a screen.
+/// The test cases, for printing.
 #[derive(Debug, Serialize)]
 struct Cases {
     cases: Vec<Row>,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_looked_at_is_no_pass() {
+    fn an_unproved_case_or_an_empty_suite_does_not_pass() {
         let passed = || suite("tenants", vec![Verdict::Passed]);
         assert!(verdict(&[passed()]).is_ok());
         for bad in [

@@ -29,7 +29,7 @@ pub struct Finding {
 pub struct InstanceCheck {
     pub agent: String,
     pub group: String,
-    /// Since the last round that came to its end; none when there was none.
+    /// The time since the last completed check. `None` if no check has completed.
     pub last_round_ms: Option<u64>,
     pub open_findings: u32,
     /// The rules that cannot be checked on an external server, each with the reason.
@@ -68,7 +68,7 @@ impl From<v1::Audited> for InstanceCheck {
     }
 }
 
-/// What is found in the fleet.
+/// The fleet's isolation findings.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub findings: Vec<Finding>,
@@ -170,7 +170,7 @@ impl Show for Report {
     }
 }
 
-/// One tenant's walls, looked at once.
+/// The result of one tenant's isolation scan.
 #[derive(Clone, Debug, Serialize)]
 pub struct Scan {
     pub tenant_id: String,
@@ -179,7 +179,7 @@ pub struct Scan {
     pub stands: bool,
     pub reason: String,
     pub detail: String,
-    /// What was looked at, and what it said.
+    /// Each check that ran, with its result.
     pub proof: Vec<String>,
     #[serde(skip)]
     took: String,

@@ -211,7 +211,7 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
                     said = waits;
                 }
             }
-            // The change goes on through an election.
+            // Keep waiting during an election: the change continues after it.
             Err(failure) if failure.exit == Exit::Unavailable => {}
             Err(failure) => return Err(failure),
         }

@@ -1,4 +1,4 @@
-//! `reeve key provider`: has another provider protect the key ring.
+//! `reeve key provider`: changes the provider that protects the key ring.
 
 use std::path::PathBuf;
 

@@ -155,14 +155,14 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     finish(session, &args.change, generation).await
 }
 
-/// The key that an earlier run of the same command wrote, which was interrupted or had to wait for an approval.
+/// The key from an earlier run of the same command, if that run was interrupted or had to wait for an approval.
 fn written_before(path: &Path, text_of: impl Fn(&RecoveryKey) -> Zeroizing<String>) -> Option<RecoveryKey> {
     let text = Zeroizing::new(std::fs::read_to_string(path).ok()?);
     let key = KeyFile::parse(&text)?.recovery_key()?.clone();
     (text_of(&key) == text).then_some(key)
 }
 
-/// The key is on the disk before the cluster depends on it.
+/// Writes and syncs a new file, so that the key is on disk before the cluster depends on it.
 fn write_new(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
@@ -175,7 +175,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     let file = read_file(&args.file)?;
     let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
-    // It also holds root.key, and would stop working with the next provider.
+    // A wrong recovery file can open the keys too, because it also holds root.key. It would stop working once the
+    // provider changes, so compare the key ids.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
         let what = "this file opens the keys, but is not the cluster's recovery key";

@@ -85,7 +85,7 @@ impl From<v1::Maintenance> for Run {
 }
 
 impl Run {
-    /// Where it stands, in one line.
+    /// The run's progress in one line.
     pub(super) fn progress(&self) -> String {
         let is_open =
             |one: &&Tenant| matches!(one.state.as_str(), "running" | "waiting") && !one.detail.is_empty();

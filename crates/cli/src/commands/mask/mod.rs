@@ -58,7 +58,7 @@ pub struct MaskArgs {
 }
 
 impl MaskArgs {
-    /// The rules, and the key or an empty one.
+    /// Reads the rules and the masking key. The key is empty if none was given.
     pub fn read(&self) -> Result<Option<(v1::MaskRules, String)>, Failure> {
         let Some(rules) = &self.mask else {
             return Ok(None);
@@ -75,13 +75,14 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     };
     let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
     match text.trim_start_matches('\u{feff}').trim() {
-        // An empty key in a request would mean a random one.
+        // The registry would treat an empty key as a request for a random key.
         "" => Err(unusable("the file is empty".to_owned())),
         key => Ok(key.to_owned()),
     }
 }
 
-/// Warns of what the agent's lines call not checked, even with --quiet. Returns that, and the other lines.
+/// Prints a warning, even with --quiet, for the agent's "not checked" lines. Returns those lines and the others
+/// separately.
 pub fn warn_of_unchecked<'a>(
     session: &Session,
     lines: impl Iterator<Item = &'a str>,
@@ -105,7 +106,7 @@ pub fn warn_of_unchecked<'a>(
     (unchecked, others)
 }
 
-/// Like any refusal, but says what it means that the registry lacks the call.
+/// Converts a refusal to a failure. `Unimplemented` is reported as a registry that is too old.
 pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
     move |status| match status.code() {
         tonic::Code::Unimplemented => too_old(what),

@@ -54,7 +54,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
             }
         }
     }
-    // An empty table reveals nothing, so that rule may win over the table's others.
+    // An empty table reveals nothing, so that rule may override the table's other rules.
     let empty = tables.iter().filter(|table| table.empty);
     let empty: BTreeSet<String> = empty.map(|table| table.table.clone()).collect();
     tables.retain(|table| table.empty || !empty.contains(&table.table));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn a_mistake_is_named_in_the_error() {
         for (text, message) in [
             ("[tables.'a.b']\nc = 'kep'", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { fake = 'name', shift = 3 }", "a.b.c: a rule is"),

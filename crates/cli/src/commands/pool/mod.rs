@@ -81,7 +81,7 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     restart_without_libpq_variables()?;
     let password = password(&args)?;
     let installation = Installation::prepare(&args, &password)?;
-    // Operators send it to make PgBouncer reload, which the pool does by itself.
+    // Ignore SIGHUP. Operators send it to make PgBouncer reload, which the pool does by itself.
     let _ignored = signal(SignalKind::hangup());
     let interrupted = writer::interruption()?;
     tokio::pin!(interrupted);
@@ -119,7 +119,8 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     ended
 }
 
-/// They are meant for the application, but sqlx would apply them to the admin console, and cannot unset them all.
+/// Re-executes this program without the `PG*` variables. They are meant for the application, but sqlx would apply them
+/// to the admin console, and cannot override them all.
 fn restart_without_libpq_variables() -> Result<(), Failure> {
     let (libpq, others): (Vec<_>, Vec<_>) =
         env::vars_os().partition(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));
@@ -134,7 +135,7 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
         .fix("unset the variables that begin with PG"))
 }
 
-/// As much of it as the registry accepts in the name of a process.
+/// The host name, reduced to what the registry accepts in a process's name.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect()

@@ -23,9 +23,10 @@ const VERSION_MIN: Version = (1, 18);
 const INI_FILE: &str = "pgbouncer.ini";
 /// PgBouncer refuses to run as root. It then runs as the first of these that exists.
 const ACCOUNTS: [&str; 3] = ["pgbouncer", "postgres", "nobody"];
-/// For open transactions. Kubernetes kills a pod after 30 s.
+/// How long open transactions get to finish. Kubernetes kills a pod after 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Its input ends if `reeve` is killed. PgBouncer must not stay behind with passwords and addresses that get no updates.
+/// A script that kills PgBouncer and removes its files when its input closes, which happens if `reeve` is killed.
+/// PgBouncer must not keep running with passwords and addresses that are no longer updated.
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read -r _; kill -KILL "$1"; rm -r -- "$2""#;
 
 /// The program, and the folder with its files.
@@ -42,7 +43,7 @@ pub(super) struct Installation {
 /// A running PgBouncer. Dropping it kills the process.
 pub(super) struct Process {
     child: Child,
-    /// Dropped, and so killed, before its input is closed.
+    /// Dropping it kills the watchdog before its input is closed.
     _watchdog: Child,
     _watchdog_input: io::PipeWriter,
 }
@@ -57,7 +58,7 @@ impl Installation {
                 .fix("choose another address with --listen")
         })?;
         let folder = tempfile::Builder::new().prefix("reeve-pool-").tempdir().map_err(not_written)?;
-        // Another account can read its own files there, and replace none.
+        // PgBouncer's account can read its own files in this folder, but cannot replace them.
         fs::set_permissions(&folder, Permissions::from_mode(0o711)).map_err(not_written)?;
         let installation = Installation {
             listen: args.listen,
@@ -72,13 +73,13 @@ impl Installation {
         Ok(installation)
     }
 
-    /// Returns its path. The writer keeps the owner of the files that it replaces.
+    /// Creates the tenants' file, and returns its path. The writer keeps a file's owner when it replaces the file.
     pub fn write_empty_tenants_file(&self, roots_pem: &str) -> Result<PathBuf, Failure> {
         let roots = self.write(ROOTS_FILE, roots_pem)?;
         self.write(TENANTS_FILE, &(pgbouncer_ini::SHAPE.head)(&roots))
     }
 
-    /// Tells the user how to connect.
+    /// The message that explains how to connect.
     pub fn greeting(&self, args: &Pool) -> String {
         let (listen, (major, minor)) = (self.listen, self.version);
         let mut text = format!("listening as user {} at postgresql://{listen}/TENANT", args.user);
@@ -96,7 +97,7 @@ impl Installation {
 
     pub fn start(&self) -> io::Result<Process> {
         let maximum = getrlimit(Resource::Nofile).maximum;
-        // PgBouncer logs the limit that it got.
+        // Ignore a failure: PgBouncer logs its effective limit.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let mut command = Command::new(&self.program);
         command.arg(self.folder.path().join(INI_FILE)).stdin(Stdio::null());

@@ -29,7 +29,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("log_stats", "0"),
 ];
 
-/// Settings that begin like this decide who may connect and where, so `--set` cannot change them.
+/// Settings with these prefixes control who may connect and where, so `--set` cannot change them.
 const RESERVED: &[&str] = &[
     "admin_users",
     "auth_",
@@ -77,7 +77,7 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
         all.insert("max_prepared_statements", "200".into());
     }
     all.extend(args.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    // JDBC sends it. Its default has printed exact values since PostgreSQL 12.
+    // JDBC sends this parameter. Ignoring it is safe: since PostgreSQL 12, its default prints exact values.
     let ignored = all.entry("ignore_startup_parameters").or_default();
     *ignored = format!("extra_float_digits,{ignored}").trim_end_matches(',').to_owned();
     let (mode, size) = match args.mode {

@@ -13,16 +13,16 @@ use super::process::{Installation, Process};
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Between checks while a tenant changes its primary.
+/// The interval between checks while a tenant's primary is changing.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
-/// A query on a frozen host never ends, and would keep its place in the pool.
+/// How long connections to a former primary may remain. A query on a frozen host never ends, and would occupy the pool.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A PgBouncer that cannot be updated for this long is stopped, so that it does not serve from old addresses.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same before the pause for a switch, which must begin before the source closes.
+/// How long to wait for logins in progress before pausing for a switch. The pause must begin before the source closes.
 const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
 const LOGINS_POLL: Duration = Duration::from_millis(10);
 
@@ -33,7 +33,7 @@ struct Routes {
     generation: u64,
     targets: BTreeMap<String, Target>,
     changing_primary: BTreeSet<String>,
-    /// Those of `changing_primary` that the switch of an online move holds.
+    /// The tenants in `changing_primary` that are held for the switch of an online move.
     switching: BTreeSet<String>,
 }
 
@@ -72,7 +72,8 @@ impl Link {
         });
     }
 
-    /// Reports holds ahead of the file. Only `publish` ends them, when the file has the tenant's next address.
+    /// Reports new holds before the file is written. Only `publish` ends a hold, once the file has the tenant's new
+    /// address.
     pub fn hold(&self, serving: &[&v1::Resolution]) {
         self.routes.send_if_modified(|routes| {
             let mut has_changed = false;
@@ -113,7 +114,7 @@ struct Follower<'a> {
     routes: watch::Receiver<Routes>,
     applied: watch::Sender<Applied>,
     loaded: Routes,
-    /// The tenants that have another primary, while connections to the former one remain.
+    /// The tenants whose primary has changed, and that still have connections to the former primary.
     moved: BTreeMap<String, Instant>,
 }
 
@@ -138,7 +139,8 @@ impl<'a> Supervisor<'a> {
         (Supervisor { installation, process: None, follower }, link)
     }
 
-    /// Restarts a PgBouncer that had worked, and returns when one never does.
+    /// Runs PgBouncer, and restarts it if it fails after having worked. Returns if a process fails without ever
+    /// working.
     pub async fn run(&mut self) -> Failure {
         // The port opens only when the tenants are known, so that it can serve as a readiness probe.
         let _ = self.follower.routes.changed().await;
@@ -195,8 +197,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Pauses the tenants whose password rotates, and waits for their logins in progress. Newer PgBouncers abort those
-    /// at a reload, and then refuse queries as if the server were down.
+    /// Pauses the tenants whose password is being rotated, and waits for their logins in progress. Newer PgBouncer
+    /// versions abort such logins at a reload, and then refuse queries as if the server were down.
     async fn finish_logins(&mut self, routes: &Routes) -> Result<()> {
         let mut rotating = self.console.databases().await?;
         rotating.retain(|slug, loaded| {
@@ -216,8 +218,8 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Pauses the tenants whose hold has just begun. A pause aborts a login in progress, and PgBouncer then refuses
-    /// queries as if the server were down, so that login may finish first.
+    /// Pauses the tenants whose hold has just begun, after letting their logins in progress finish. A pause would abort
+    /// such a login, and PgBouncer would then refuse queries as if the server were down.
     async fn pause_switching(&mut self, routes: &Routes) -> Result<()> {
         for slug in &routes.switching {
             if self.loaded.targets.contains_key(slug) && !self.loaded.switching.contains(slug) {

@@ -117,14 +117,14 @@ async fn list(session: &Session) -> Result<Principals, Failure> {
     Ok(Principals { principals, freshness: Freshness::of(listed.freshness) })
 }
 
-/// The id of the one principal that a name stands for.
+/// The id of the single principal that matches a name.
 async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
     if name.contains(':') {
         return Ok(name.to_owned());
     }
     let ending = format!("/{name}");
     let mut found = list(session).await?.principals;
-    // People may choose their own names, so an id counts first.
+    // People may choose their own names, so a match on the id takes precedence.
     let (is_id, lower) = (found.iter().any(|one| one.id.ends_with(&ending)), name.to_lowercase());
     found.retain(|one| match is_id {
         true => one.id.ends_with(&ending),

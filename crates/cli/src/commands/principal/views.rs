@@ -9,7 +9,7 @@ use crate::output::{Freshness, Page, Show, col, cut, lines, pairs, plain, table,
 pub struct Principal {
     pub id: String,
     pub role: String,
-    /// None: all of them.
+    /// Empty means all tenants.
     pub tenant_ids: Vec<String>,
     pub revoked: bool,
     pub create_time: String,
@@ -69,7 +69,7 @@ impl Show for Principal {
     }
 }
 
-/// A revoked principal, and what it may still hold.
+/// A revoked principal, and the access that it may still have.
 #[derive(Debug, Serialize)]
 pub struct Revoked {
     #[serde(flatten)]
@@ -162,7 +162,7 @@ impl Show for Principals {
     }
 }
 
-/// Whom the registry takes somebody for.
+/// The caller's identity, as the registry sees it.
 #[derive(Debug, Serialize)]
 pub struct CurrentPrincipal {
     pub principal: Principal,

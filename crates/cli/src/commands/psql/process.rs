@@ -31,7 +31,8 @@ pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
     not_started(command(login, arguments).exec())
 }
 
-/// Waits for psql, and returns its exit code. This process outlives the signals that end psql, to release the login.
+/// Runs psql, and returns its exit code. This process survives the signals that end psql, so that it can release the
+/// login.
 pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Failure> {
     // The terminal sends Ctrl-C to psql too, which only cancels its statement.
     let _interrupt = signal(SignalKind::interrupt()).map_err(not_started)?;

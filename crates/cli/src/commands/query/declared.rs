@@ -7,8 +7,9 @@ use reeve_schema::lexer::{Class, Lexer};
 /// The registry accepts 32 KiB, and a character has up to four bytes.
 const CHARS_MAX: usize = 7_000;
 
-/// The statement without its constants and unknown names, which may identify a patient, and the SHA-256 of all of it. The
-/// digest binds an approval to this statement. It is a comment, so the audit log leaves it out.
+/// The statement with its constants and unknown names masked, since they may identify a patient, and the SHA-256 of the
+/// original. The digest binds an approval to this statement. The digest is in an SQL comment, so the audit log omits
+/// it.
 pub(super) fn text(statement: &str, known: &Allowlist) -> String {
     let masked = mask(statement, known);
     let mut shown: String = masked.chars().take(CHARS_MAX).collect();

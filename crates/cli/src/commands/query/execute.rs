@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::connect::login::Login;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The text of one tenant's rows.
+/// The limit on the text of one tenant's rows.
 const BYTES_MAX: usize = 64 << 20;
 
 /// One tenant's result.
@@ -31,12 +31,12 @@ pub(super) struct Column {
     pub kind: Kind,
 }
 
-/// As much of a column's type as the output needs.
+/// A column's type, in only as much detail as the output needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Boolean,
     Integer,
-    /// A JSON number could lose digits of it.
+    /// A number that could lose digits as a JSON number.
     Decimal,
     Text,
 }
@@ -80,7 +80,7 @@ pub(super) async fn run(
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
-            // The declared statement was masked by these rules.
+            // The declared statement was masked assuming this setting.
             ("standard_conforming_strings", "on"),
             ("client_connection_check_interval", "1s"),
         ])
@@ -89,7 +89,7 @@ pub(super) async fn run(
     let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
-    // PostgreSQL cannot enforce its timeout on a link that is down.
+    // PostgreSQL cannot enforce its timeout if the network is down, so the client has one too.
     let fetched = timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, statement, rows_max)).await;
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;

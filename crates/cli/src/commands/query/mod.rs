@@ -28,7 +28,7 @@ const HELP: &str = "Examples:
 A tenant must match every flag that selects. Each query is audited, without its constants.
 The exit code is 1 if any tenant failed; the rows of the others are printed all the same.";
 
-/// What a login needs in addition to the statement's time: to become ready, and to connect.
+/// How much longer than the statement's timeout a login must last, to become ready and to connect.
 const LOGIN_MARGIN: Duration = Duration::from_secs(90);
 const STATEMENT_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -125,7 +125,8 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// In the order of their slugs. A suspended tenant is selected, so that its absence from a result is reported.
+/// Selects the tenants, sorted by slug. Suspended tenants are included, so that their absence from the result is
+/// reported.
 async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Failure> {
     let region = args.region.as_deref().unwrap_or_default();
     let (mut tenants, _) = crate::commands::tenant::list(session, region, tenant::State::Unspecified).await?;

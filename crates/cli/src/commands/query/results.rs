@@ -9,12 +9,12 @@ use crate::failure::Failure;
 use crate::output::{self, Page, Show, printable, table};
 
 const TENANT: &str = "tenant";
-/// The text of all tenants' rows, which are printed together.
+/// The limit on the text of all tenants' rows, which are printed together.
 const BYTES_MAX: usize = 512 << 20;
 
 #[derive(Default)]
 pub(super) struct Results {
-    /// Those of the first tenant that succeeded.
+    /// The columns of the first tenant that succeeded.
     columns: Vec<Column>,
     rows: Vec<(String, Vec<Option<String>>)>,
     bytes: usize,
@@ -51,7 +51,7 @@ impl Results {
         self.failed.push(Failed { tenant, error });
     }
 
-    /// The tenant's column first. A name that is taken gets a number, so that no JSON member hides another.
+    /// The headings, with the tenant's column first. A duplicate name gets a number, so that JSON keys are unique.
     fn headings(&self) -> Vec<String> {
         let mut names = vec![TENANT.to_owned()];
         for column in &self.columns {
@@ -94,8 +94,8 @@ impl Results {
     }
 }
 
-/// A spreadsheet runs a cell that begins with one of these characters as a formula, unless an apostrophe comes first.
-/// Where it splits lines at semicolons or tabs, a cell can also begin after one of those, or after a line break.
+/// Prefixes an apostrophe to text that a spreadsheet would run as a formula. A spreadsheet may also start a cell after
+/// a semicolon, a tab or a line break, so those positions are protected too.
 fn as_text(kind: Kind, cell: &str) -> String {
     if kind != Kind::Text && cell.parse::<f64>().is_ok_and(f64::is_finite) {
         return cell.to_owned();
@@ -124,7 +124,7 @@ impl Serialize for Results {
 
 impl Show for Results {
     fn page(&self) -> Page {
-        // A table's headings live as long as the program, which prints this one and ends.
+        // Headings must be `'static`. The leak is harmless, because the program exits after printing this table.
         let head = self.headings().into_iter().map(|name| output::col(printable(&name).leak()));
         let rows = self.rows.iter().map(|(tenant, row)| {
             let cells = row.iter().map(|cell| cell.as_deref().map_or_else(|| "NULL".to_owned(), printable));

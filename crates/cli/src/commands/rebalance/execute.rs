@@ -11,7 +11,8 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// Goes on after a move that was refused or undone. Stops after one that may still be running, or is stuck.
+/// Runs the moves. It continues after a refused or undone move, and stops after one that is stuck or may still be
+/// running.
 pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session) -> Result<(), Failure> {
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| Failure::error("cannot listen for Ctrl-C", error.to_string()))?;

@@ -12,7 +12,7 @@ use crate::output::{Page, Show, ago_ms, bytes, col, rough, spare, table, wrap};
 pub(super) struct Plan {
     pub moves: Vec<Move>,
     groups: Vec<Group>,
-    /// The tenants whose move would help, and that cannot move as asked.
+    /// The tenants whose move would help, but that cannot move as requested.
     staying: Vec<Staying>,
     uneven: Vec<String>,
     limited: bool,
@@ -33,7 +33,7 @@ pub(super) struct Move {
     plan: Inspection,
     pub outcome: Outcome,
     pub operation: Option<String>,
-    /// As observed.
+    /// The measured pause.
     pub paused_ms: Option<u64>,
     pub error: String,
 }
@@ -46,7 +46,7 @@ pub(super) enum Outcome {
     Refused,
     Undone,
     Stuck,
-    /// It may be running.
+    /// The move may still be running.
     Unknown,
 }
 
@@ -136,7 +136,7 @@ impl Plan {
         }
     }
 
-    /// What the plan comes to, in one clause.
+    /// Summarizes the plan in one clause.
     pub fn summary(&self) -> String {
         let compared = self.compared();
         let size = bytes(self.moves.iter().map(|step| step.size_bytes).sum());

@@ -12,7 +12,7 @@ use crate::failure::{Exit, Failure};
 use crate::session::{Colour, Session};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// Within a wave, progress is printed no more often.
+/// The shortest interval between progress lines within a wave.
 const PRINT_EVERY: Duration = Duration::from_secs(2);
 
 /// Returns the rollout once it has ended, or is paused and none of its migrations is running.

@@ -117,10 +117,10 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
         Verb::Rollback { mut target, yes, wait } => {
             let asks = !yes && !target.trial.dry_run && question::can_ask();
             match confirm_rollback(session, &target, asks).await {
-                // A channel's name could mean a later rollout by the time the question is answered.
+                // Use the id: by the time the user answers, a channel's name could refer to a later rollout.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // The request itself is refused in the same way, unless it repeats one that succeeded.
+                // Ignore the error: the real request fails in the same way, unless it repeats one that succeeded.
                 _ => {}
             }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await
@@ -173,7 +173,7 @@ async fn manage(
     answer(session, response.into_inner().rollout.unwrap_or_default(), target.trial, verb, wait).await
 }
 
-/// Shows a rollout: as it would be, as it is, or as it ends.
+/// Prints a rollout: as planned in a dry run, as it is now, or after waiting for it to stop.
 async fn answer(
     session: &Session,
     rollout: v1::Rollout,

@@ -20,7 +20,7 @@ pub struct Rollout {
     to_version: u32,
     to_version_name: String,
     detail: String,
-    /// Of all waves.
+    /// The number of tenants in all waves.
     total: u32,
     done: u32,
     failed: u32,
@@ -111,7 +111,7 @@ impl From<v1::Rollout> for Rollout {
 }
 
 impl Rollout {
-    /// Where it stands, in one line.
+    /// The rollout's progress in one line.
     pub(super) fn progress(&self) -> String {
         let waiting = self.tenants.iter().find(|one| one.state == "running" && !one.detail.is_empty());
         let note = match waiting {

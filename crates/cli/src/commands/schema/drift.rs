@@ -96,7 +96,7 @@ struct View {
     tenant_count: u32,
     checked: u32,
     drifted: u32,
-    /// Those that have drifted or could not be checked.
+    /// The tenants that have drifted or could not be checked.
     tenants: Vec<Tenant>,
 }
 

@@ -1,4 +1,4 @@
-//! The flags of `reeve schema push` that change a channel's past, and what they mean for one folder.
+//! The flags of `reeve schema push` that change a channel's history, and their effect on one folder.
 
 use clap::Args;
 use reeve_client::v1;
@@ -21,7 +21,7 @@ pub(super) struct HistoryArgs {
     allow_out_of_order: bool,
 }
 
-/// How a push changes its channel's past.
+/// How a push changes its channel's history.
 #[derive(Debug, Default)]
 pub(crate) struct Changes<'a> {
     pub(super) repair: Vec<String>,
@@ -29,7 +29,7 @@ pub(crate) struct Changes<'a> {
     pub(super) out_of_order: bool,
 }
 
-/// The same, for the output.
+/// The changes to the history, for the output.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -74,14 +74,14 @@ impl HistoryArgs {
                 repair.push(file.name.clone());
             }
         }
-        // Once a channel has taken a version out of order, every later folder sorts differently from it.
+        // Once a channel has accepted a version out of order, its order differs from that of every later folder.
         let places = files.iter().filter_map(|file| versions.iter().position(|old| old.name == file.name));
         let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
         let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
         Ok(Changes { repair, squash, out_of_order })
     }
 
-    /// What the push leaves out or takes away, although its user may not expect that.
+    /// Warnings about files that the push skips or removes, which the user may not expect.
     pub(super) fn warnings(&self, folder: &Folder, channel: &v1::SchemaChannel) -> Vec<String> {
         let mut warnings = Vec::new();
         let names = channel.repeatables.iter().map(|old| old.name.as_str());

@@ -112,7 +112,7 @@ async fn delete(
     }
 }
 
-/// A refused migration or rollout. The registry's message already says what to do.
+/// Converts the refusal of a migration or a rollout. The registry's message already says what to do.
 pub(crate) fn refused(status: tonic::Status, what: &str) -> Failure {
     let failure = Failure::from(status).doing(what);
     match failure.reason {

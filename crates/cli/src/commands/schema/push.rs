@@ -97,7 +97,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     })?;
     let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
-    // Options also keep the channel away from agents that cannot read it.
+    // A channel with options is also withheld from agents that are too old to read it.
     let needs_options = before.options.is_some()
         || merged != Default::default()
         || folder.bootstrap.is_some()
@@ -191,7 +191,7 @@ async fn check(
     }
 }
 
-/// Reads and checks a migration folder; what is wrong with it is a usage error.
+/// Reads and checks a migration folder. Any problem is a usage error.
 pub(crate) fn read(dir: &Path, options: &Options) -> Result<Folder, Failure> {
     Folder::read(dir, options).map_err(|error| {
         let mut why = error.to_string();

@@ -50,7 +50,7 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// The words of these channels' migrations, without their seeds. A file that cannot be read adds none.
+/// The words that occur in these channels' migrations, excluding seeds. Unreadable files are skipped.
 pub(crate) async fn words_of(session: &Session, channels: BTreeSet<&str>) -> Allowlist {
     let mut known = Allowlist::default();
     for channel in channels {

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Freshness, Page, Show, col, cut, pairs, table, time};
 use crate::session::Session;
 
-/// Tenants that are behind and are named without `--tenants`.
+/// The most tenants that are listed as behind without `--tenants`.
 const NAMED_MAX: u32 = 20;
 
 /// Count a channel's tenants by version, and name those that are behind
@@ -54,7 +54,7 @@ pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// One page of tenants, with the counts of all.
+/// Fetches one page of tenants, with the counts for all tenants.
 pub(super) async fn page(
     session: &Session,
     request: v1::GetSchemaStatusRequest,
@@ -65,7 +65,7 @@ pub(super) async fn page(
     Ok(session.api()?.migrations().get_schema_status(session.ask(request)).await?.into_inner())
 }
 
-/// The same with every page of tenants.
+/// Like [`page`], but fetches every page.
 pub(super) async fn list(
     session: &Session,
     request: v1::GetSchemaStatusRequest,
@@ -87,7 +87,7 @@ pub(super) async fn list(
     Ok(status)
 }
 
-/// Where one tenant's schema is.
+/// Fetches one tenant's schema status.
 pub(crate) async fn of_tenant(
     session: &Session,
     channel: &str,
@@ -108,7 +108,7 @@ struct View {
     channel: String,
     newest_version: u32,
     current_version: u32,
-    /// The open one, if any.
+    /// The open rollout, if any.
     rollout: String,
     drifted: u32,
     versions: Vec<Version>,
@@ -132,7 +132,7 @@ struct Tenant {
     id: String,
     slug: String,
     version: u32,
-    /// It has these too, beyond one that it lacks.
+    /// Applied versions that come after a missing one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     later_versions: Vec<u32>,
     wanted_version: u32,

@@ -1,4 +1,4 @@
-//! The flags of `reeve schema push` that stand for a migration tool's own configuration.
+//! The flags of `reeve schema push` that replace a migration tool's own configuration.
 
 use std::path::PathBuf;
 
@@ -33,7 +33,7 @@ pub(super) struct ToolArgs {
     no_placeholders: bool,
 }
 
-/// As in `SET search_path`: lower case, unless it is in double quotes.
+/// Normalizes a name as `SET search_path` does: to lower case, unless it is in double quotes.
 pub(super) fn sql_name(text: &str) -> String {
     let quoted = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     quoted.map_or(text.to_ascii_lowercase(), str::to_owned)
@@ -56,7 +56,7 @@ impl ToolArgs {
         self.search_path.iter().map(|name| sql_name(name)).collect()
     }
 
-    /// How to read the folder for this channel, which is empty before its first push.
+    /// The options for reading the folder. `channel` is empty before its first push.
     pub(super) fn options(&self, channel: &v1::SchemaChannel) -> Options {
         let (schema, table) = self.history(Layout::Flyway, channel).unwrap_or_default();
         let path = self.search_path();
@@ -74,7 +74,7 @@ impl ToolArgs {
         }
     }
 
-    /// The `search_path` and the history table for the request. Each is empty if the channel's stays.
+    /// The `search_path` and the history table for the request. An empty value keeps the channel's setting.
     pub(super) fn settings(
         &self,
         layout: Layout,
@@ -131,7 +131,7 @@ impl ToolArgs {
     fn history(&self, layout: Layout, channel: &v1::SchemaChannel) -> Option<(String, String)> {
         let current = Setup::new(layout, Vec::new(), &channel.history_table);
         let (schema, name) = current.history_names()?;
-        // Drizzle and Supabase have a schema of their own for it.
+        // Drizzle and Supabase keep the history table in a schema of their own.
         let default_schema = self.default_schema.as_deref().filter(|_| layout.history_schema() == "public");
         let given = self.history_table.as_deref();
         let (schema, name) = given

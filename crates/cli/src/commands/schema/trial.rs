@@ -10,7 +10,7 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// How often a trial that lasts is mentioned.
+/// The interval between reminders that a trial is still running.
 const REMINDER: Duration = Duration::from_secs(30);
 const ERRORS_SHOWN_MAX: usize = 10;
 
@@ -71,7 +71,7 @@ impl Check {
         Check { check: "trial", check_detail: "the files ran on an empty scratch database".to_owned() }
     }
 
-    /// Parses the files in place of a trial, which was not made for this reason.
+    /// Checks the files' syntax instead of running a trial, and reports why no trial was run.
     pub(super) fn syntax<'a>(
         files: impl Iterator<Item = &'a Migration>,
         why: &str,

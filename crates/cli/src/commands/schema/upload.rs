@@ -13,7 +13,7 @@ use crate::failure::Failure;
 
 /// Chunk bytes in one request; the registry's default limit is 1 MiB.
 const BATCH_BYTES_MAX: usize = 768 << 10;
-/// What a chunk takes in a request beside its content, at most.
+/// The most bytes that a chunk adds to a request in addition to its content.
 const CHUNK_OVERHEAD_BYTES: usize = 8;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -22,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct PushOptions<'a> {
     /// A new one by default.
     pub request_id: Option<String>,
-    /// For each call.
+    /// The timeout of each call.
     pub timeout: Option<Duration>,
     pub reason: &'a str,
     pub replace: bool,
@@ -31,7 +31,7 @@ pub(crate) struct PushOptions<'a> {
     pub large_objects: bool,
     pub search_path: Vec<String>,
     pub history_table: String,
-    /// `None` keeps the channel's.
+    /// `None` keeps the channel's options.
     pub channel: Option<v1::ChannelOptions>,
 }
 
@@ -114,14 +114,15 @@ pub(super) async fn plan<'a>(
 }
 
 impl Planned<'_> {
-    /// Whether the push stores a text for this version or baseline.
+    /// Whether the push stores SQL for this version or baseline.
     pub(super) fn stores(&self, name: &String) -> bool {
         self.plan.added_versions.contains(name)
             || self.request.repair.contains(name)
             || self.request.baseline.iter().any(|baseline| baseline.name == *name)
     }
 
-    /// Whether existing tenants get a new text that new tenants skip, because the baseline stands for it.
+    /// Whether the push adds or repairs a version that the baseline covers. Existing tenants run it, but new tenants
+    /// skip it.
     pub(super) fn stores_squashed(&self) -> bool {
         let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
         let is_first_push = self
@@ -159,7 +160,7 @@ impl Planned<'_> {
     }
 }
 
-/// Uploads one file's chunks, and returns how a request names it.
+/// Uploads one file's chunks, and returns the reference to use in a request.
 pub(crate) async fn upload_file(api: &Api, file: &File) -> Result<v1::SchemaFile, Failure> {
     let mut packed = Packed::default();
     let listed = packed.file(file);

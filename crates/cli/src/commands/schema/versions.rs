@@ -18,7 +18,8 @@ pub(crate) fn label(name: &str, number: u32) -> String {
 pub(crate) struct Versions(pub v1::SchemaChannel);
 
 impl Versions {
-    /// Also none if the caller may not read the channel's files; the registry then looks names up itself.
+    /// Fetches the versions. They are empty if the caller may not read the channel's files; the registry then resolves
+    /// names.
     pub(crate) async fn of(session: &Session, channel: &str) -> Result<Versions, Failure> {
         match super::get(session, channel).await {
             Ok(schema) => Ok(Versions(schema)),
@@ -31,7 +32,7 @@ impl Versions {
         self.0.versions.get((number as usize).checked_sub(1)?)
     }
 
-    /// Empty if it has none.
+    /// The version's name, or an empty string.
     pub(crate) fn name(&self, number: u32) -> String {
         self.get(number).map(|version| version.name.clone()).unwrap_or_default()
     }
@@ -40,7 +41,7 @@ impl Versions {
         label(&self.name(number), number)
     }
 
-    /// With runs shortened: `V3, V5 to V9`.
+    /// Lists versions, with consecutive ones as a range: `V3, V5 to V9`.
     pub(crate) fn list(&self, ascending: &[u32]) -> String {
         let runs = ascending.chunk_by(|one, next| one + 1 == *next).map(|run| match run {
             [first, .., last] => format!("{} to {}", self.label(*first), self.label(*last)),
@@ -53,7 +54,7 @@ impl Versions {
         let versions = self.0.versions.iter();
         let versions: Vec<version_names::Version<'_>> =
             versions.map(|one| (one.name.as_str(), path(one))).collect();
-        // Diesel's table has a folder's date without the dashes.
+        // Diesel's history table stores a folder's date without the dashes.
         let date = text.trim();
         let is_date =
             is_zero_time(date) || (self.0.layout == Layout::Diesel.name() && date.len() >= "20240611".len());
@@ -69,7 +70,8 @@ impl Versions {
         version_names::find(&self.0.name, &versions, text)
     }
 
-    /// Says which file a bare number is. If it could mean another and `may_ask`, a person at a terminal chooses.
+    /// Resolves a bare number, and prints which file it means. If it is ambiguous and `may_ask` is set, a user at a
+    /// terminal chooses.
     pub(crate) fn settle(
         &self,
         session: &Session,
@@ -108,8 +110,8 @@ impl Versions {
         }
     }
 
-    /// The version's number if the channel has it, and the text for a request. A cluster of any version reads that text
-    /// in the same way: it is the whole name, unless the name looks like a number.
+    /// Returns the version's number if the channel has it, and the text for a request. The text is the full name, or
+    /// the number if the name looks like a number, so that every cluster version reads it the same way.
     pub(crate) fn for_request(
         &self,
         session: &Session,
@@ -124,7 +126,7 @@ impl Versions {
             Err(why) if is_zero_time(&text) => return Err(Failure::usage("nothing was changed", why)),
             _ if self.0.versions.is_empty() => return Ok((None, text)),
             Ok(found) => found,
-            // An older registry would read it as a place in the list.
+            // An older registry would read it as a position in the list of versions.
             Err(why) if looks_like_number(&text) && text.trim().starts_with(['v', 'V']) => {
                 return Err(Failure::usage("nothing was changed", why));
             }
@@ -136,7 +138,7 @@ impl Versions {
     }
 }
 
-/// The version of Diesel's first folder, which other tools' users copy.
+/// Whether this is the version of Diesel's first folder, which users of other tools also copy.
 fn is_zero_time(text: &str) -> bool {
     text.trim() == "00000000000000"
 }
@@ -149,7 +151,7 @@ fn path(version: &v1::SchemaMigration) -> &str {
     version.file.as_ref().map_or("", |file| &file.path)
 }
 
-/// The number of a `--schema-version`, or of the same column in a file of tenants.
+/// Resolves `--schema-version`, or the same column in a file of tenants, to a version number.
 pub(crate) async fn version_number(
     session: &Session,
     channel: &str,

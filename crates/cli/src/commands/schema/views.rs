@@ -10,7 +10,7 @@ use super::trial::Check;
 use super::warnings::Warning;
 use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
 
-/// Added versions that a table names; JSON has all.
+/// The most added versions that the table names. The JSON output has all of them.
 const NAMED_MAX: usize = 5;
 
 /// A channel without its files.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Printed for people; JSON output has all.
+/// The most warnings that are printed as text. The JSON output has all of them.
 const SHOWN_MAX: usize = 30;
 
 /// A statement that harms a database in use.
@@ -41,7 +41,7 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
             session.say(&format!("warning: this down script cannot run: {error}"));
         }
     }
-    // In a long history, the newest versions are those that will reach tenants in use.
+    // Show the last ones: in a long history, only the newest versions will run on live tenants.
     let hidden = warnings.len().saturating_sub(SHOWN_MAX);
     if hidden > 0 {
         session.say(&format!(
@@ -61,7 +61,8 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
     warnings.into_iter().map(view).collect()
 }
 
-/// Says where a statement about roles does less than it states, and refuses one that would leave wider access.
+/// Warns about role statements that will have only part of their effect, and refuses those that would leave more access
+/// than intended.
 pub(super) fn about_roles(
     session: &Session,
     folder: &Folder,

@@ -1,4 +1,4 @@
-//! Before going back to an earlier version: lists the down scripts with what they drop, and asks.
+//! Lists the down scripts and what they drop, and asks for confirmation before a downgrade.
 
 use reeve_client::v1;
 use reeve_schema::{Kind, Layout, Migration, callbacks};
@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(crate) struct DownScript {
     pub version: u32,
     pub path: String,
-    /// Such as "table visit". What could not be read starts with "not checked".
+    /// Such as "table visit". The entry for a statement that could not be parsed starts with "not checked".
     pub drops: Vec<String>,
 }
 
@@ -59,7 +59,8 @@ async fn drops(
     parse().map_err(|error| error.to_string())
 }
 
-/// Prints the scripts. If `may_ask`, a person at a terminal has to agree; `stays` says what did not happen otherwise.
+/// Prints the scripts. If `may_ask` is set, a user at a terminal must confirm; `stays` is the error message if they
+/// decline.
 pub(crate) fn confirm(
     session: &Session,
     versions: &Versions,

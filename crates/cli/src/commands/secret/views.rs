@@ -15,7 +15,7 @@ pub struct Secret {
     pub role: String,
     pub publish_time: String,
     pub age_s: u64,
-    /// The change that is at work on it.
+    /// The operation that is changing the credential, if any.
     pub operation: String,
     pub client_count: u32,
     pub behind_count: u32,
@@ -75,14 +75,14 @@ impl Secrets {
         self.credentials.extend(shown);
     }
 
-    /// The oldest first.
+    /// Sorts the oldest credentials first.
     pub fn sort(&mut self) {
         self.credentials
             .sort_by(|one, other| (other.age_s, &one.tenant_slug).cmp(&(one.age_s, &other.tenant_slug)));
     }
 }
 
-/// In its largest unit: a schedule is thought of in days.
+/// Formats an age in its largest unit, since rotation schedules are in days.
 fn age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_come_first_and_who_is_behind_is_named() {
+    fn the_oldest_come_first_and_clients_on_old_versions_are_named() {
         let mut secrets = Secrets {
             credentials: vec![secret("hue", 90, 2), secret("cho-ray", 86_400 * 91, 1)],
             freshness: None,

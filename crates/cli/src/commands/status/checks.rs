@@ -18,11 +18,11 @@ use crate::session::Session;
 
 pub type Found = Result<Vec<Finding>, Failure>;
 
-/// The most problems of one kind that are named. A last finding has the command that lists all.
+/// The most problems of one kind that are listed. A final finding names the command that lists all of them.
 const NAMED_MAX: usize = 10;
 /// A failed maintenance run needs attention for this long. A weekly job has run again by then.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
-/// The notes of `cluster check` that say what it could not check. Its other notes need no attention.
+/// The notes with which `cluster check` reports a check that it could not make. Its other notes need no attention.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
 pub fn registry(view: &ClusterView) -> Vec<Finding> {
@@ -33,7 +33,7 @@ pub fn registry(view: &ClusterView) -> Vec<Finding> {
 
 pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> Found {
     let view = view.as_ref().map_err(Failure::clone)?;
-    // The view has no alarm about groups if the caller may not list them.
+    // Fail if the caller may not list groups, since the view would then silently lack their alarms.
     group::list(session, "", node_status::stale().read).await?;
     Ok(of_alarms(view.group_alarms.clone()))
 }

@@ -24,7 +24,7 @@ pub struct Status {}
 
 pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
     let view = match fetch_view(session).await {
-        // A role that may not read the cluster can still have the other checks.
+        // A role that may not read the cluster's status can still run the other checks.
         Err(failure) if failure.exit != Exit::Auth => return Err(failure),
         view => view,
     };

@@ -11,7 +11,7 @@ const NOT_CHECKED: &str = "not_checked";
 
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The command exits with 0.
+    /// Whether the command exits with 0.
     passed: bool,
     checks: Vec<Check>,
 }
@@ -22,7 +22,7 @@ pub struct Check {
     /// `ok`, `note`, `warning`, `failure` or `not_checked`
     result: &'static str,
     found: Vec<Finding>,
-    /// What the text says if nothing was found.
+    /// The text to print if nothing was found.
     #[serde(skip)]
     all_clear: &'static str,
     #[serde(skip)]
@@ -64,8 +64,8 @@ impl Report {
         report
     }
 
-    /// Fails if a failure was found, or if a check could not be made. A check that the caller's role does not allow
-    /// counts only if none is allowed.
+    /// Fails if a check found a failure, or could not be made. Checks that the caller's role does not allow are
+    /// ignored, unless it allows none.
     pub fn outcome(&self) -> Result<(), Failure> {
         if self.checks.iter().any(|check| check.result == "failure") {
             let failure = Failure::new(Exit::Found, "the fleet needs attention", "");

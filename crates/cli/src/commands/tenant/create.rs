@@ -96,7 +96,7 @@ impl From<Class> for v1::tenant::Class {
 }
 
 impl Create {
-    /// The number of `--schema-version`.
+    /// Resolves `--schema-version` to a version number.
     pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
         match &self.schema_version {
             Some(version) => Ok(Some(
@@ -144,7 +144,7 @@ fn not_created(status: tonic::Status, slug: &str) -> Failure {
     }
 }
 
-/// Its ids are drawn when it is made.
+/// Clears a dry run's ids, since the real ones are assigned when the tenant is created.
 fn unborn(tenant: v1::Tenant) -> v1::Tenant {
     v1::Tenant {
         id: String::new(),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_an_order() {
+    fn arguments_become_a_create_request() {
         let made = order_of(&[
             "cho-ray",
             "--region",
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_that_is_none_is_usage() {
+    fn an_invalid_domain_is_a_usage_error() {
         let refused = order_of(&["cho-ray", "--region", "vn", "--domain", "no spaces"]).unwrap_err();
         assert_eq!(refused.exit, crate::failure::Exit::Usage);
         assert!(label("tier").is_err() && label("=1").is_err());

@@ -1,4 +1,4 @@
-//! `reeve tenant errors`: shows in full the errors whose values operations leave out.
+//! `reeve tenant errors`: shows the full text of errors, including the values that operations redact.
 
 use clap::Args;
 use reeve_client::v1;

@@ -102,7 +102,8 @@ async fn start(
     Ok(response.map_err(mask::refused(not_exported))?.into_inner().operation)
 }
 
-/// The agent's proof names what a plain `pg_restore` leaves out, and the constraints that masking could not check.
+/// Prints what a plain `pg_restore` leaves out, and the constraints that masking could not check, from the agent's
+/// report.
 async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
     let ended = crate::wait::quietly(session, operation).await?;
     let proof = ended.steps.iter().flat_map(|step| &step.proof).map(String::as_str);
@@ -131,7 +132,7 @@ pub(crate) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
     builder.tempfile_in(folder.unwrap_or(Path::new("."))).map_err(cannot_write)
 }
 
-/// Returns the dump's size. Only the frame of length 0 proves that it is complete.
+/// Receives the dump, and returns its size. The dump is complete only once a frame of length 0 arrives.
 pub(crate) async fn receive(
     session: &Session,
     mut agent: Connection,

@@ -145,7 +145,7 @@ async fn send(
     Ok(response.map_err(|status| schema::refused(status, stays))?.into_inner())
 }
 
-/// Says where a migration that failed has left the tenant, and what to do.
+/// Adds the tenant's current version and the next step to the error of a failed migration.
 fn stopped(
     failure: Failure,
     now: &v1::TenantSchema,

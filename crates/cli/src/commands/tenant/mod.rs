@@ -123,7 +123,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// One tenant.
+/// Fetches one tenant.
 pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshness), Failure> {
     let request = v1::GetTenantRequest { tenant: named.to_owned(), ..Default::default() };
     let answer = session.api()?.tenants().get_tenant(session.ask(request)).await?.into_inner();
@@ -132,7 +132,7 @@ pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshnes
     tenant.ok_or_else(|| Failure::error(format!("{named} was not shown"), "the registry's answer is empty"))
 }
 
-/// What a change has made of one, or would make.
+/// Prints a tenant after a change, or as a dry run would leave it.
 fn print(
     tenant: Option<v1::Tenant>,
     would: String,
@@ -145,7 +145,7 @@ fn print(
     }
 }
 
-/// The tenants of a region, or of all of them, in a state or in any, over as many pages as it takes.
+/// Fetches all pages of tenants, optionally filtered by region and state.
 pub async fn list(
     session: &Session,
     region: &str,
@@ -180,7 +180,8 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A move can run for days, during which other operations are newer.
+/// The tenant's running move. It is fetched separately, because a move can run for days and need not be the newest
+/// operation.
 async fn running_move(tenant: &v1::Tenant, session: &Session) -> Option<v1::Operation> {
     if tenant.current_operation.is_empty() {
         return None;
@@ -207,7 +208,7 @@ async fn growth(tenant: &v1::Tenant, session: &Session) -> Option<Growth> {
     })
 }
 
-/// Everything that is known of it; none from a registry that does not say yet.
+/// Fetches the tenant's health. `None` if the registry is too old to report it.
 async fn health(id: &str, session: &Session) -> Result<Option<Health>, Failure> {
     let request = v1::GetHealthRequest { tenant: id.to_owned(), ..Default::default() };
     match session.api()?.databases().get_health(session.ask(request)).await {

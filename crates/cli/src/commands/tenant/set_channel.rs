@@ -65,14 +65,14 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Where a tenant is in a channel.
+/// A tenant's schema version in a channel.
 #[derive(Debug, Serialize)]
 struct Place {
     #[serde(skip)]
     names: schema::Versions,
     channel: String,
     version: u32,
-    /// It has these too, beyond one that it lacks.
+    /// Applied versions that come after a missing one.
     later_versions: Vec<u32>,
     wanted_version: u32,
 }

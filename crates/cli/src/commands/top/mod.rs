@@ -99,7 +99,7 @@ pub async fn run(args: Top, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Goes on while the registry elects a leader: that may be just what is being watched.
+/// Refreshes repeatedly. It keeps going during a leader election, which may be what the user is watching.
 async fn follow(session: &Session, request: &v1::ListTenantLoadRequest) -> Result<(), Failure> {
     loop {
         let text = match fetch(session, request).await {

@@ -30,7 +30,8 @@ pub(super) fn build(login: &Login, format: Format) -> String {
             "postgresql://{user}:{password}@{all}/{database}?sslmode=verify-full&sslrootcert={ca}{}",
             if_several("&target_session_attrs=read-write&connect_timeout")
         ),
-        // Prisma takes one host, reads `verify-full` as `prefer`, calls the CA `sslcert`, and verifies only when strict.
+        // Prisma takes one host, treats `verify-full` as `prefer`, calls the CA `sslcert`, and verifies only in strict
+        // mode.
         Format::Prisma => format!(
             "postgresql://{user}:{password}@{}/{database}?sslmode=require&sslaccept=strict&sslcert={ca}",
             servers.first().map_or("", String::as_str)

@@ -1,4 +1,4 @@
-//! Has the members of a region test a store before it is added, and shows what they found.
+//! Asks the members of a region to test a store before it is added, and shows the results.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::session::Session;
 pub(super) const NOT_ADDED: &str = "the store was not added";
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
-/// A store that was added, with the tests that came before.
+/// A store that was added, with the members' test results.
 #[derive(Serialize)]
 pub(super) struct Added {
     #[serde(flatten)]
     pub store: views::Store,
-    /// Empty: no member was asked.
+    /// Empty if no member was asked.
     pub checks: Vec<MemberCheck>,
 }
 
@@ -52,7 +52,7 @@ impl Show for Added {
     }
 }
 
-/// Fails if the store does not work for a member. `name` is the store's.
+/// Runs the tests of the store `name`, and fails if a member cannot use it.
 pub(super) async fn run(
     session: &Session,
     request: &v1::AddStoreRequest,

@@ -170,7 +170,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, Added { store, checks })
 }
 
-/// A copy follows one store, so it gets nothing of the one that replaces that.
+/// Prints a note if the region's new current store has no copy. A copy mirrors one store, not that store's successor.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);
@@ -192,7 +192,7 @@ async fn send(session: &Session, request: &v1::AddStoreRequest) -> Result<v1::St
     Ok(response.into_inner().store.unwrap_or_default())
 }
 
-/// A text without a scheme is a folder.
+/// Converts an argument to a store URL. An argument without a scheme is a folder.
 pub(crate) fn url_of(text: &str) -> Result<String, Failure> {
     if text.contains("://") {
         return Ok(text.to_owned());
@@ -276,7 +276,7 @@ pub(crate) fn open(
     Store::open_with(location, &settings, &inline)
 }
 
-/// Tests a bucket from this machine, when no member could.
+/// Tests a bucket from this machine, for when no member could test it.
 async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) -> Result<(), Failure> {
     let name = format!("check-{}", reeve_client::request_id());
     let checked = async { open(location, options, Some(keys))?.check(&name, false).await };

@@ -10,23 +10,24 @@ use serde::Serialize;
 use crate::commands::cluster::node_status::{ClusterView, votes};
 use crate::output::{ago_ms, bytes};
 
-/// A follower that lacks more is not just a moment behind.
+/// A follower that is more log entries behind than this is reported as lagging.
 const LAG_MAX: u64 = 1_000;
-/// The leader hears a follower several times a second.
+/// A follower normally responds to the leader several times a second.
 const SILENT_MAX_MS: u64 = 10_000;
-/// Beyond it etcd's own advice and ours is another disk.
+/// A disk with a slower fsync should be replaced. etcd recommends the same limit.
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A CA must outlast a fleet that is switched off for 60 days, with time to act before that.
+/// A CA is reported this long before it expires: a fleet may be switched off for 60 days, and the operator needs time
+/// to act.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
-/// Chains are read twice a day.
+/// The audit chains are verified twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Good to know; only a check says it.
+    /// For information. Only `cluster check` shows it.
     Note,
     Warning,
     Failure,
@@ -47,7 +48,7 @@ impl Level {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alarm {
     pub level: Level,
-    /// A stable word.
+    /// A stable identifier for scripts.
     pub kind: &'static str,
     /// 0 for the cluster as a whole.
     pub node_id: u64,
@@ -55,7 +56,7 @@ pub struct Alarm {
     pub fix: String,
 }
 
-/// All of them, the worst first.
+/// All alarms, most severe first.
 pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
     let mut found = AlarmList(super::expiry::alarms(&picture.holders, picture.now));
     found.0.extend_from_slice(&picture.group_alarms);
@@ -69,7 +70,7 @@ pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
     found.0
 }
 
-/// Voters that answer and whose disks have room.
+/// The number of voters that respond and have free disk space.
 pub fn healthy(picture: &ClusterView) -> usize {
     let is_well = |node: &&v1::Node| picture.stats(node.id).is_some_and(|stats| !stats.disk_full);
     picture.voters().filter(is_well).count()
@@ -86,7 +87,7 @@ impl AlarmList {
         self.0.push(Alarm { level, kind, node_id, what, fix: fix.to_owned() });
     }
 
-    /// Who decides, and how many may be lost.
+    /// Checks the leader, the quorum, the registry's backups and past divergence.
     fn group(&mut self, picture: &ClusterView) {
         let (voters, well) = (picture.voters().count(), healthy(picture));
         let quorum = voters / 2 + 1;
@@ -119,7 +120,8 @@ impl AlarmList {
         self.differed(picture);
     }
 
-    /// Whoever was the odd one has ended since then, or is known as such by its hash.
+    /// Warns if the nodes' state diverged within the last day. The diverged node has stopped since, or its state hash
+    /// identifies it.
     fn differed(&mut self, picture: &ClusterView) {
         let responses = picture.answers.values().flatten();
         let last = responses
@@ -167,7 +169,7 @@ impl AlarmList {
         }
     }
 
-    /// Nodes that should be the same.
+    /// Checks that the nodes have the same version, and the same state hash at the same revision.
     fn alike(&mut self, picture: &ClusterView) {
         let mut versions = BTreeSet::new();
         let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
@@ -258,7 +260,7 @@ impl AlarmList {
                 "check what else uses the disk; docs/runbooks/RegistryDiskSlow.md",
             );
         }
-        // A full disk takes no snapshot either.
+        // A full disk also prevents snapshots, and is already reported.
         if stats.snapshot_owed && !stats.disk_full {
             let what = "cannot write a snapshot, and its log grows".to_owned();
             let fix = "its log says why; docs/runbooks/RegistrySnapshotOwed.md";
@@ -350,7 +352,7 @@ fn age(time: Timestamp, now: SystemTime) -> Duration {
     now.duration_since(at(time)).unwrap_or_default()
 }
 
-/// In the largest unit that says enough.
+/// Formats a duration in seconds, minutes, hours or days, rounded down.
 pub(crate) fn length(length: Duration) -> String {
     match length.as_secs() {
         seconds @ ..120 => format!("{seconds} s"),

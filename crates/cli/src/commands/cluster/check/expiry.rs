@@ -29,7 +29,7 @@ pub enum Kind {
     Principal(v1::Role),
 }
 
-/// The caller's own certificate, and everybody's if the caller may list principals.
+/// The caller's own certificate, and all other principals' if the caller may list principals.
 pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     let own = Holder::own(&session.endpoints()?.1);
     let mut holders: Vec<Holder> = is_enrolled(&own.id).then_some(own).into_iter().collect();
@@ -47,7 +47,7 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     Ok(holders)
 }
 
-/// Sessions and API tokens are meant to expire.
+/// False for sign-in sessions and API tokens, which are meant to expire.
 fn is_enrolled(id: &str) -> bool {
     !matches!(id.split('/').nth(3), Some("sso" | "token"))
 }
@@ -149,10 +149,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_quarter_of_a_lifetime_is_reported_by_what_depends_on_it() {
+    fn a_certificate_in_its_last_quarter_is_reported_with_a_level_by_role() {
         use Level::{Failure, Note, Warning};
         let at = |hours: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(hours * 3_600);
-        // Each lasts 100 hours, and it is hour 200.
+        // Each certificate is valid for 100 hours, and the current time is hour 200.
         let holder = |id: &str, kind, expires: u64| Holder {
             id: id.to_owned(),
             kind,

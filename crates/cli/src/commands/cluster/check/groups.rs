@@ -66,7 +66,7 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     })
 }
 
-/// Failover is the provider's, so an external group needs only an agent that can use its server.
+/// Checks that an external group has an agent that can use its server. The provider handles failover.
 fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
     let name = &agent.name;
     let (level, kind, what) = match agent.state.as_str() {

@@ -17,7 +17,7 @@ use crate::output::checklist::{ChecklistItem, ticks, verdict};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Each question, and the alarms that answer it with no.
+/// Each check's description, and the kinds of alarm that fail it.
 const QUESTIONS: [(&str, &[&str]); 19] = [
     ("a node answers and accepts your identity", &[]),
     ("every node answers", &["unreachable", "silent"]),
@@ -42,7 +42,7 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
         &["no_primary", "no_safe_standby", "group_unchecked"],
     ),
 ];
-/// Nodes that are written to are seldom seen at one revision at once.
+/// How often to try to see all nodes at the same revision, which is rare while the cluster takes writes.
 const POLLS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -104,7 +104,7 @@ pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// All nodes, at one revision if that can be had.
+/// Fetches every node's status, at the same revision if possible.
 pub async fn fetch_view(session: &Session) -> Result<ClusterView, Failure> {
     let mut picture = ClusterView::fetch_detailed(session).await?;
     for _ in 1..POLLS_MAX {
@@ -120,7 +120,7 @@ pub async fn fetch_view(session: &Session) -> Result<ClusterView, Failure> {
     Ok(picture)
 }
 
-/// Only at one revision are hashes worth comparing.
+/// Whether all nodes are at the same revision. Only then can their state hashes be compared.
 fn are_at_one(picture: &ClusterView) -> bool {
     let responses = picture.answers.values().flatten();
     let mut revisions =

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::offline::JsonOutput;
 use crate::output::{Page, col, cut, pairs, table, wrap};
 
-/// What came back, what is newer, what waits for a person and why, and what was not believed.
+/// Shows the counts, the decision for each subject with its reasons, and the records that were refused.
 pub(super) fn page_of(merged: &JsonOutput) -> Page {
     let count = |key: &str| rows(merged, key).len().to_string();
     let mut page = pairs([

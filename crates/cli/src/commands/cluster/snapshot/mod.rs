@@ -1,7 +1,7 @@
 //! `reeve cluster snapshot` and `reeve cluster recover`: back up and restore the registry itself.
 //!
-//! Saving calls a node. The other commands work offline by running `reeve-registry snapshot …`, installed next to this
-//! program, which links neither the Raft log nor the archive.
+//! Saving calls a node. The other commands work offline by running `reeve-registry snapshot …`, which is installed next
+//! to this program. The CLI itself links neither the Raft log nor the archive.
 
 mod merged_records;
 mod offline;

@@ -9,12 +9,12 @@ use serde_json::{Map, Value};
 use crate::failure::Failure;
 use crate::output::{Page, Show, bytes, pairs};
 
-/// One object of JSON that the program printed.
+/// A JSON object that `reeve-registry` printed.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(super) struct JsonOutput(pub(super) Map<String, Value>);
 
-/// Runs it; `what` says what was not done if it fails.
+/// Runs `reeve-registry snapshot` with these arguments. `what` begins the error message if it fails.
 pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Result<JsonOutput, Failure> {
     let what = what.into();
     let program = reeve_local::registry_program()?;
@@ -43,7 +43,7 @@ impl JsonOutput {
         self.0.get(key).and_then(Value::as_u64).unwrap_or_default()
     }
 
-    /// A text between two others; nothing when it is not there.
+    /// The value of `key` with a prefix and a suffix. Empty if the value is missing.
     pub(super) fn part(&self, before: &str, key: &str, behind: &str) -> String {
         match self.text(key) {
             text if text.is_empty() => text,
@@ -51,12 +51,12 @@ impl JsonOutput {
         }
     }
 
-    /// What is nested below a key.
+    /// The nested object at `key`.
     pub(super) fn below(&self, key: &str) -> Option<JsonOutput> {
         self.0.get(key)?.as_object().cloned().map(JsonOutput)
     }
 
-    /// A time in milliseconds since 1970, for people.
+    /// Formats the value of `key`, a time in Unix milliseconds.
     pub(super) fn time(&self, key: &str) -> String {
         let millis = i64::try_from(self.number(key)).unwrap_or(i64::MAX);
         jiff::Timestamp::from_millisecond(millis).map_or_else(|_| String::new(), |at| at.to_string())

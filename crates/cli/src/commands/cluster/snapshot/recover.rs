@@ -14,7 +14,7 @@ use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// What may still hold what one folder lacks.
+/// The advice for a folder that has lost log entries.
 const OTHERS: &str =
     "if another node's folder survived, recover from that too, and keep the result with the higher revision";
 
@@ -55,7 +55,7 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     if let Some(missing) = output.below("missing")
         && let Err(refused) = agree(&args, &output, &missing, session)
     {
-        // It would stand in the way of whoever agrees after all.
+        // Remove the snapshot, or it would block a later run that is confirmed.
         let _ = fs::remove_file(&file);
         return Err(refused);
     }
@@ -72,7 +72,7 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     restore::from(&SourceArgs::file(&file), args.new_cluster, session)
 }
 
-/// Tells what the folder lacks although it once had it for good. Whoever goes on without it says so.
+/// Reports the flushed log entries that the folder has lost, and requires a confirmation to continue without them.
 fn agree(
     args: &Recover,
     output: &JsonOutput,
@@ -96,7 +96,7 @@ fn agree(
     Ok(())
 }
 
-/// What is missing behind a revision, and what it means to go on without it.
+/// Returns a description of the entries missing after `revision`, and a warning about what would be lost.
 fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
     let from = missing.number("from");
     if missing.text("to").is_empty() {
@@ -107,7 +107,7 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
         return (what, format!("any changes after revision {revision} would be lost"));
     }
     let to = missing.number("to");
-    // An entry makes one revision or none.
+    // Each log entry creates at most one revision.
     let (first, last) = (revision + 1, revision + to + 1 - from);
     let what = format!(
         "has lost the end of its log: entries {from} to {to} were flushed to disk but are missing. They \

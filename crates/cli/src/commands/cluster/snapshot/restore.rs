@@ -103,7 +103,7 @@ pub fn run(args: Restore, session: &Session) -> Result<(), Failure> {
     from(&args.from, args.new_cluster, session)
 }
 
-/// The new cluster appears under its name when it is whole.
+/// Builds the new cluster in a temporary folder, and renames that folder once it is complete.
 pub(super) fn from(
     source: &SourceArgs,
     new_cluster: NewClusterArgs,
@@ -118,7 +118,7 @@ pub(super) fn from(
     let what = format!("{} was not restored", source.shown());
     let result = make(source, &new_cluster, &part, &what);
     if result.is_err() {
-        // What stopped it is worth more than what may stop the cleaning up.
+        // Report the restore's error, even if the cleanup fails too.
         let _ = fs::remove_dir_all(&part);
     }
     let result = result?;
@@ -141,7 +141,7 @@ pub(super) fn from(
     session.print(&RestoreResult { result, config, admin_cert: cert })
 }
 
-/// Refuses to touch what is there.
+/// Fails if `path` exists.
 pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());

@@ -17,10 +17,10 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, bytes, pairs};
 use crate::session::Session;
 
-/// A node that dies, or whose archive has a hole, is left for another; the file is begun anew.
+/// If a node dies or has a gap in its archive, the download restarts on another node.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
-/// The last block, which holds the sum over all before it: kind, length, checksum, sum.
+/// The size of the last block: its kind, length and checksum, and the hash of all earlier bytes.
 const SUM_BLOCK_BYTES: u64 = 9 + 32;
 
 /// Save the registry and its audit log to one encrypted file
@@ -78,7 +78,7 @@ pub async fn run(args: Save, session: &Session) -> Result<(), Failure> {
         }
     };
     if saved.is_err() {
-        // What stopped it is worth more than what may stop the cleaning up.
+        // Report the download's error, even if the cleanup fails too.
         let _ = fs::remove_file(&part);
     }
     session.print(&saved?)
@@ -126,7 +126,7 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResu
     })
 }
 
-/// The sum of what is on the disk, up to the block that holds it.
+/// Reads the file back, and returns the hash of everything before its last block.
 fn read_back(path: &Path, length: u64) -> io::Result<Vec<u8>> {
     let mut sum = Sha256::new();
     let mut body = BufReader::new(File::open(path)?).take(length.saturating_sub(SUM_BLOCK_BYTES));

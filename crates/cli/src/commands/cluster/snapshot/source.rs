@@ -18,7 +18,7 @@ pub struct SourceArgs {
 }
 
 impl SourceArgs {
-    /// A file of this machine.
+    /// A snapshot in a local file.
     pub(super) fn file(file: &Path) -> SourceArgs {
         SourceArgs { source: file.to_owned(), settings: None }
     }
@@ -27,7 +27,7 @@ impl SourceArgs {
         self.source.display().to_string()
     }
 
-    /// As `reeve-registry snapshot` is asked for it.
+    /// The arguments for `reeve-registry snapshot`.
     pub(super) fn to_args(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = vec!["--file".into(), self.source.clone().into()];
         if let Some(settings) = &self.settings {

@@ -27,7 +27,7 @@ impl Demo {
     }
 }
 
-/// Changes one letter in the middle of the file: inside a record, where it still reads as a record.
+/// Changes one character in the middle of the file, so that the record still parses.
 fn flip_one_byte(file: &Path) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let middle = bytes.len() / 2;

@@ -60,7 +60,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Unless an earlier stage has added them.
+    /// Adds the standbys, unless an earlier stage has done so.
     pub(crate) async fn add_standbys(&mut self) -> Result<()> {
         if self.fleet.members(GROUP).len() > 1 {
             return self.fleet.wait_replicated(GROUP).await.map(drop);
@@ -107,7 +107,7 @@ impl Writer<'_> {
         }
     }
 
-    /// A lost host sends no error, so the write is given up when the registry names another primary.
+    /// Inserts a row. A lost host sends no error, so the write is abandoned when the registry names another primary.
     async fn insert(&self, id: i64) -> Result<()> {
         let selector = Selector::domain(&self.hospital.domain)?;
         let resolution = self.service.resolve(&selector).await?;

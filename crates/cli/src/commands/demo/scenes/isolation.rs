@@ -25,12 +25,12 @@ use crate::commands::demo::hospitals::Hospital;
 use crate::commands::demo::report::say;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// "Invalid authorization" and "insufficient privilege": refused before, and behind, the door.
+/// The SQLSTATEs "invalid authorization" (refused at login) and "insufficient privilege" (refused after login).
 const REFUSALS: [&str; 2] = ["28000", "42501"];
 
 impl Demo {
     pub(crate) async fn walls(&mut self) -> Result<()> {
-        // Of the same region, so that both live in the same PostgreSQL.
+        // Choose two hospitals in one region, so that both are on the same PostgreSQL server.
         let home = self.hospitals.first().context("no hospital")?.clone();
         let other = self.hospitals.iter().skip(1).find(|h| h.region == home.region);
         let other = other.context("no neighbour in the region")?.clone();
@@ -52,7 +52,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Without any certificate.
+    /// Tries to connect to the API without a client certificate.
     async fn as_nobody(&self, other: &Hospital) -> Result<usize> {
         let root = std::fs::read_to_string(self.fleet.admin_files().ca)?;
         let api = Api::over(&self.fleet.addresses(), &pinned(join::pin_of(&root)?)?, &Tuning::default())?;
@@ -61,7 +61,7 @@ impl Demo {
     }
 }
 
-/// What hospital A really holds: its role, its password, and where its database is.
+/// What hospital A legitimately has: its role, its password and its database's address.
 struct TenantLogin {
     options: PgConnectOptions,
     role: String,
@@ -123,12 +123,12 @@ async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     tokio::time::timeout(TIMEOUT, connecting).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
-/// A database's name as the audience knows it.
+/// The name to print for a database: the other hospital's slug in place of its id.
 fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
     if database == other.tenant { &other.slug } else { database }
 }
 
-/// One try that must have been refused by PostgreSQL itself; anything else is a hole or a broken test.
+/// Checks that PostgreSQL itself refused an attempt. Any other result is an isolation failure or a broken test.
 fn shut<T>(what: &str, tried: Result<T, sqlx::Error>) -> Result<usize> {
     match tried {
         Ok(_) => bail!("{what}: succeeded, but must be refused"),
@@ -142,7 +142,7 @@ fn shut<T>(what: &str, tried: Result<T, sqlx::Error>) -> Result<usize> {
     }
 }
 
-/// Replication speaks another dialect at the door; psql knows it.
+/// Checks that a replication connection is refused. It uses psql, which supports the replication protocol.
 async fn replicate(key: &TenantLogin, what: &str, mode: &str) -> Result<usize> {
     let conninfo = format!(
         "host=127.0.0.1 port={} user={} dbname={} sslmode=require replication={mode}",

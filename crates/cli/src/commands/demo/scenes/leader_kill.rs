@@ -1,7 +1,7 @@
 //! Kills the registry's leader while tenants are onboarded and rows are written.
 //!
 //! ```text
-//! per hospital: resolve (asked anew) ─► insert + select   ┐
+//! per hospital: resolve (uncached)   ─► insert + select   ┐
 //! web service:  visits by host                            │
 //! onboarding:   four more hospitals                       ├─ kill -9 leader ─► new leader ─► nothing failed
 //! ```
@@ -22,13 +22,13 @@ use crate::commands::demo::report::say;
 use crate::commands::demo::{Demo, clinic, patients};
 
 const NEWCOMERS: usize = 4;
-/// Requests on each side of the kill, so that it falls into the middle of the load.
+/// Requests to complete before the kill and again after it, so that the kill happens under load.
 const REQUESTS_AROUND: u64 = 600;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Row numbers of this stage begin here, beyond those of the stage before.
+/// The first row number of this stage, above those of the previous stage.
 const ROWS_FROM: usize = 500_000;
 
-/// What the services saw.
+/// Statistics of the services' requests.
 #[derive(Default)]
 pub(crate) struct RequestStats {
     requests: AtomicU64,
@@ -53,7 +53,7 @@ impl Demo {
             seen.is_over.store(true, Ordering::Relaxed);
             killed
         };
-        // A request that fails ends the stage there and then.
+        // A failed request ends the stage immediately.
         let (_, _, (dead, gap)) = tokio::try_join!(serving, browsing, killing)?;
         let requests = seen.requests.load(Ordering::Relaxed);
         let slowest = Duration::from_millis(seen.slowest_ms.load(Ordering::Relaxed));
@@ -65,7 +65,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Gives back who died, and how long no change could be made.
+    /// Returns the id of the killed node, and how long the registry accepted no writes.
     async fn kill_leader(&self, newcomers: &mut [Hospital], seen: &RequestStats) -> Result<(u64, Duration)> {
         let api = self.fleet.api();
         let (early, late) = newcomers.split_at_mut(NEWCOMERS / 2);
@@ -77,7 +77,7 @@ impl Demo {
             let killed = Instant::now();
             leader.kill9()?;
             say(format!("node {} was the leader and was killed", leader.id()));
-            // Ordered into the gap: they wait for the next leader, they do not fail.
+            // These requests are sent while there is no leader. They must wait for the next leader, not fail.
             let gap = async {
                 probe_writes(api).await?;
                 Ok::<_, anyhow::Error>(killed.elapsed())
@@ -97,7 +97,7 @@ impl Demo {
     }
 }
 
-/// One service's work for one hospital, until it is over; the first failure is told.
+/// Sends one hospital's requests until the stage ends. Returns the first error.
 async fn serve(service: &Fleet, hospital: &Hospital, has_patients: bool, seen: &RequestStats) -> Result<()> {
     let api = service.api();
     for row in ROWS_FROM.. {
@@ -145,7 +145,7 @@ async fn check_database(pool: &PgPool, hospital: &Hospital) -> Result<()> {
     Ok(())
 }
 
-/// Asks the registry itself, past the client's cache.
+/// Resolves the hospital at the registry, bypassing the client's cache.
 async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
     let claim = Claim { kind: claim::Kind::Domain.into(), key: hospital.domain.clone() };
     let request = ResolveRequest { claim: Some(claim), ..Default::default() };
@@ -157,7 +157,7 @@ async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
     }
 }
 
-/// The first change that a leader takes: a join token that nobody will use.
+/// Waits until the registry accepts a write, by creating a join token that is never used.
 async fn probe_writes(api: &Api) -> Result<()> {
     let order = reeve_client::v1::CreateJoinTokenRequest {
         request_id: uuid::Uuid::new_v4().to_string(),

@@ -114,7 +114,8 @@ impl Demo {
         Ok(status)
     }
 
-    /// Each request finds the hospital by its domain and admits a patient. None is repeated: the first failure ends the demo.
+    /// Each request resolves the hospital by its domain and admits a patient. There are no retries: the first failure
+    /// ends the demo.
     async fn send_requests(&self, hospital: &Hospital, requests: &Requests) -> Result<()> {
         while !requests.is_over.get() {
             let number = FIRST_NUMBER + requests.begun.replace(requests.begun.get() + 1);
@@ -129,7 +130,7 @@ impl Demo {
         Ok(())
     }
 
-    /// The switchover of the stage before has ended the pool's sessions.
+    /// Counts the patients. It retries, because the previous stage's switchover has closed the pool's connections.
     async fn count_patients(&self, hospital: &Hospital) -> Result<usize> {
         let count: i64 = until("a session", TIMEOUT, async || {
             let pool = patients::pool(&self.service, hospital).await?;

@@ -40,7 +40,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Nobody holds its name: not as a tenant, not as a claim, and a new order for it would be taken.
+    /// Checks that the hospital's tenant and claims are gone, and that its name can be used again.
     async fn is_forgotten(&self, api: &Api, hospital: &Hospital) -> Result<()> {
         let request = GetTenantRequest { tenant: hospital.tenant.clone(), ..Default::default() };
         let status =
@@ -81,7 +81,7 @@ impl Demo {
     }
 }
 
-/// What a tenant has in an instance, asked as the instance's owner over its socket.
+/// Lists a tenant's remaining objects in an instance, connecting as the instance's owner over its socket.
 async fn left_in(postgres: &Postgres, tenant: &str) -> Result<String> {
     let sql = format!(
         "SELECT 'database ' || datname FROM pg_database WHERE datname = '{tenant}'

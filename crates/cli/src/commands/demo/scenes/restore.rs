@@ -43,7 +43,7 @@ impl Demo {
         Ok(())
     }
 
-    /// The window opens when the group's first base backup is complete.
+    /// Waits for the restore window, which opens when the group's first base backup is complete.
     async fn wait_for_window(&self, hospital: &Hospital) -> Result<()> {
         until("the first base backup", TIMEOUT, async || {
             let request = ListBackupsRequest { tenant: hospital.slug.clone(), ..Default::default() };
@@ -85,7 +85,7 @@ impl Demo {
         let took = begun.elapsed();
         ended.steps.iter().flat_map(|step| &step.proof).for_each(say);
 
-        // The swap has ended the sessions of this hospital's pool.
+        // The swap has closed the connections of this hospital's pool.
         let after = until("a new session", TIMEOUT, async || self.digest(hospital).await.map(Some)).await?;
         ensure!(after == before, "the restored patients differ: {after:?}, and before {before:?}");
         Ok((after.0, took))

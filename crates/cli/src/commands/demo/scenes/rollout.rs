@@ -96,7 +96,7 @@ impl Demo {
         Ok(rollout)
     }
 
-    /// Asks each database through its hospital's own login.
+    /// Counts the hospitals that have the new column, through each hospital's own login.
     async fn hospitals_with_column(&self) -> Result<usize> {
         let mut count = 0;
         for hospital in &self.hospitals {

@@ -1,4 +1,4 @@
-//! Removes what development fleets have created in a user's server, and reports what killed ones have left.
+//! Removes what development fleets have created in a user's server, and reports what killed fleets have left behind.
 
 use sqlx::PgConnection;
 

@@ -82,7 +82,7 @@ impl External {
         Ok(Some(external))
     }
 
-    /// Adds the group and its agent to the fleet, both named as an own group of this region would be.
+    /// Adds the group and its agent to the fleet, with the names that a Reeve-managed group of this region would have.
     pub(super) async fn attach(&mut self, fleet: &mut Fleet, region: &str) -> Result<()> {
         let begun = Instant::now();
         let cluster = fleet.api().cluster().get_cluster(GetClusterRequest::default()).await?;
@@ -116,7 +116,7 @@ impl External {
         }
     }
 
-    /// What a user should know of the server, including the isolation warnings that it will have.
+    /// Prints what the user should know about the server, including the isolation warnings to expect.
     pub(super) fn describe(&self) {
         match &self.server {
             Server::Started(provider) => {
@@ -139,7 +139,7 @@ impl External {
             Server::Users(borrowed) => *borrowed,
         };
         if let Some(file) = &borrowed.password_file {
-            // Without --persist, it was deleted with the fleet's folder.
+            // Without --persist, the file is already gone with the fleet's folder.
             std::fs::remove_file(file).ok();
         }
         match (borrowed.run, &self.persist) {
@@ -244,7 +244,7 @@ fn describe_open_databases(names: &[String]) {
     }
 }
 
-/// The record of the folder's fleet. Fails if that fleet was started with another kind of server.
+/// Reads the record of the fleet in `dir`. Fails if that fleet was started with another kind of server.
 fn kept_fleet(dir: &Path, args: &Args) -> Result<Option<Kept>, Failure> {
     let kept = Kept::load(dir)?;
     let is_same = match &kept {

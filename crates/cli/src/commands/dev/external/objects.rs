@@ -1,7 +1,7 @@
 //! Finds and drops one cluster's databases and roles in a user's server.
 //!
-//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by their names alone:
-//! the cluster's mark is a member of each of its roles, and its owner role owns each of its databases.
+//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by name alone. The
+//! cluster's marker role is a member of each of the cluster's roles, and its owner role owns each of its databases.
 
 use std::fmt;
 
@@ -23,9 +23,9 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
 const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
     WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
-/// The mark comes last, so that a removal that fails can be repeated.
+/// The marker role is dropped last, so that a failed removal can be repeated.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
-/// Those of its logins, and those of its agent, which may still be running a statement.
+/// Ends the sessions of the cluster's logins, and of its agent, which may still be running a statement.
 const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
     WHERE usesysid IN (SELECT oid FROM ours) \
     OR usename = current_user AND application_name ~ ('^reeve-\\S+ @' || (SELECT suffix FROM mark LIMIT 1))";
@@ -44,7 +44,7 @@ impl Objects {
         })
     }
 
-    /// Drops them all, verifies that none is left, and returns what there was.
+    /// Drops the cluster's objects, verifies that none is left, and returns what it dropped.
     pub(super) async fn remove(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
         select(session, END_SESSIONS, cluster_id).await?;
         let found = Objects::find(session, cluster_id).await?;
@@ -52,11 +52,11 @@ impl Objects {
         for database in &found.databases {
             execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;
         }
-        // No `DROP OWNED`: what these roles have in the user's databases is the user's to remove.
+        // No `DROP OWNED`: objects that these roles own in the user's databases are left for the user to remove.
         for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
             execute(session, format!("DROP ROLE IF EXISTS {}", roles.join(", "))).await?;
         }
-        // By name, because the mark is gone.
+        // Verify by name, because the marker role is gone.
         let left = sqlx::query_scalar(
             "SELECT name FROM (SELECT quote_ident(datname) FROM pg_database UNION SELECT quote_ident(rolname) \
              FROM pg_roles) AS present (name) WHERE name = ANY ($1)",
@@ -72,7 +72,7 @@ impl Objects {
         self.databases.is_empty() && self.roles.is_empty()
     }
 
-    /// The databases first. A tenant's database and its group role have the same name.
+    /// All names, databases first. A tenant's database and its group role have the same name.
     pub(super) fn names(&self) -> Vec<String> {
         let roles = self.roles.iter().filter(|role| !self.databases.contains(role));
         self.databases.iter().chain(roles).cloned().collect()
@@ -98,7 +98,7 @@ async fn execute(session: &mut PgConnection, statement: String) -> Result<(), Fa
     done.map(drop).map_err(failed)
 }
 
-/// The detail names what still depends on a role.
+/// Converts an error, including its detail, which names what still depends on a role.
 fn failed(error: sqlx::Error) -> Failure {
     let cause = error.as_database_error();
     let detail = cause.and_then(|cause| cause.try_downcast_ref::<PgDatabaseError>()?.detail());

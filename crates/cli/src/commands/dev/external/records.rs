@@ -12,11 +12,11 @@ use crate::{context_file, files};
 const FORMAT: u32 = 1;
 const KEPT_FILE: &str = "external.json";
 
-/// In the folder of `--persist`: how its fleet was started.
+/// Records how a persisted fleet was started. It is stored in the `--persist` folder.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Kept {
     format: u32,
-    /// The value of `--postgres`, without the password. `None`: `--external`.
+    /// The value of `--postgres`, without the password. `None` for `--external`.
     pub url: Option<String>,
     /// Set once the agent has created its objects in the server.
     pub cluster_id: Option<String>,
@@ -35,13 +35,14 @@ impl Kept {
 
     pub(super) fn save(dir: &Path, url: Option<String>, cluster_id: Option<String>) -> Result<()> {
         let kept = Kept { format: FORMAT, url, cluster_id };
-        // With the usual mode: PostgreSQL's user must pass through it.
+        // Use the default mode, because PostgreSQL's user must be able to traverse this folder.
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         write(&dir.join(KEPT_FILE), &kept)
     }
 }
 
-/// Next to the context file: a fleet that may have objects in a user's server. It outlives the fleet's own folder.
+/// Records a fleet that may have objects in a user's server. It is stored next to the context file, so that it outlives
+/// the fleet's folder.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     format: u32,
@@ -51,7 +52,7 @@ pub(super) struct Run {
     pub persist: Option<PathBuf>,
 }
 
-/// A run's record, locked so that no other process takes the run for abandoned.
+/// A run's record, locked so that other processes do not consider the run abandoned.
 pub(super) struct LockedRun {
     pub run: Run,
     path: PathBuf,
@@ -59,7 +60,7 @@ pub(super) struct LockedRun {
 }
 
 impl LockedRun {
-    /// Must be written before the agent first connects.
+    /// Writes the record. Call this before the agent first connects.
     pub(super) fn begin(cluster_id: &str, url: String, persist: Option<&Path>) -> Result<LockedRun> {
         let run = Run {
             format: FORMAT,
@@ -68,7 +69,7 @@ impl LockedRun {
             persist: persist.map(std::path::absolute).transpose()?,
         };
         let path = folder()?.join(format!("{cluster_id}.json"));
-        // Locked before it gets its name.
+        // Lock the file before it is renamed into place.
         fs::create_dir_all(folder()?)?;
         let draft = tempfile::NamedTempFile::new_in(folder()?)?;
         serde_json::to_writer_pretty(draft.as_file(), &run)?;

@@ -24,7 +24,7 @@ const INVALID_PASSWORD: &str = "28P01";
 
 const STATE: &str = "SELECT current_setting('server_version_num')::int / 10000, \
     pg_is_in_recovery() OR current_setting('transaction_read_only')::bool";
-/// The statement that gives the account each right that it lacks. `$1` ends a `GRANT`.
+/// Selects, for each privilege that the account lacks, the statement that grants it. `$1` is appended to a `GRANT`.
 const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, LATERAL (VALUES \
         ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
         ('ALTER ROLE %I INHERIT;', rolinherit), ('GRANT pg_monitor TO %I%s;', pg_has_role('pg_monitor', 'USAGE')), \
@@ -33,7 +33,7 @@ const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, 
 const OPEN_DATABASES: &str = "SELECT datname::text FROM pg_database \
     WHERE datallowconn AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1";
 
-/// A server of the user's that the account has logged in to.
+/// A user's server, to which the account has logged in successfully.
 pub(super) struct UserServer {
     pub url: ServerUrl,
     pub password: Zeroizing<String>,

@@ -1,4 +1,4 @@
-//! Parses the value of `--postgres`. No error repeats it, because it may hold a password.
+//! Parses the value of `--postgres`. Errors never quote it, because it may hold a password.
 
 use std::fmt;
 use std::path::PathBuf;

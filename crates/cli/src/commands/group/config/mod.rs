@@ -120,7 +120,8 @@ async fn update(
     verdict(&config)
 }
 
-/// The registry's message names the setting, so its position in the request (`set[0].name`) is of no use to a person.
+/// Removes the setting's position in the request (`set[0].name`) from an error, whose message already names the
+/// setting.
 fn without_position(mut failure: Failure) -> Failure {
     if let Some(("set" | "unset", rest)) = failure.what.split_once('[')
         && let Some((_, message)) = rest.split_once(": ")
@@ -132,7 +133,7 @@ fn without_position(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Fails if a setting that was just set is not in effect, and a restart would not change that.
+/// Fails if a setting that was just set is not in effect, and a restart would not apply it either.
 fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     let group = &config.group;
     for (member, setting) in config.rows().filter(|(_, setting)| setting.wanted.is_some()) {
@@ -152,7 +153,7 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads `KEY=VALUE`, also as it is copied from postgresql.conf: `work_mem = '32MB'`.
+/// Parses `KEY=VALUE`, or the same in the syntax of postgresql.conf: `work_mem = '32MB'`.
 fn assignment(text: &str) -> Result<v1::PostgresSetting, String> {
     let (name, value) = text.split_once('=').ok_or("write KEY=VALUE, such as work_mem=32MB")?;
     let name = setting_name(name.trim()).map_err(|error| error.to_string())?;

@@ -20,7 +20,7 @@ pub struct Member {
     pub name: String,
     /// False for an agent that is too old to apply settings.
     pub supported: bool,
-    /// Its settings are not the group's latest yet.
+    /// The member has not applied the group's latest settings yet.
     pub behind: bool,
     pub restart_requested: bool,
     pub last_seen_ms: Option<u64>,
@@ -30,7 +30,7 @@ pub struct Member {
 #[derive(Clone, Debug, Serialize)]
 pub struct Setting {
     pub name: String,
-    /// `None`: the default.
+    /// `None` means the default.
     pub wanted: Option<String>,
     pub running: String,
     pub state: State,
@@ -47,7 +47,7 @@ pub enum State {
     /// The agent has not reported on this value yet.
     Waiting,
     Unsupported,
-    /// The agent has fallen silent since it reported on this value.
+    /// The agent has stopped sending heartbeats since it reported on this value.
     Unknown,
 }
 
@@ -75,7 +75,7 @@ impl GroupConfig {
         }
     }
 
-    /// Without the settings that are not named.
+    /// Keeps only the named settings.
     pub fn only(mut self, names: &[String]) -> GroupConfig {
         self.settings.retain(|name, _| names.contains(name));
         for member in &mut self.members {
@@ -120,7 +120,7 @@ impl Member {
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
-            // A setting that is not wanted may have been unset by the latest change.
+            // A setting without a wanted value may have been unset by the latest change.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,

@@ -68,7 +68,7 @@ async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
     Ok(response.into_inner().evacuation.unwrap_or_default())
 }
 
-/// The status of each of these tenants' moves, by the tenant's id. An operation that has expired or cannot be read is left out.
+/// The status of these tenants' moves, by tenant id. An operation that has expired or cannot be read is left out.
 async fn moves(
     session: &Session,
     tenants: impl Iterator<Item = &EvacuatedTenant>,
@@ -84,7 +84,7 @@ async fn moves(
     found.into_iter().flatten().collect()
 }
 
-/// Says what becomes of each tenant, until the evacuation has ended.
+/// Prints each tenant's progress until the evacuation has ended.
 async fn follow(session: &Session, started: Evacuation) -> Result<Evacuation, Failure> {
     let group = started.group.clone();
     let stopped = |exit, why: &str| {
@@ -157,7 +157,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
     }
 }
 
-/// Shows how far the moves of an evacuation are.
+/// Shows the progress of an evacuation's running moves.
 #[derive(Default)]
 struct RunningMoves {
     meter: Meter,
@@ -195,7 +195,7 @@ impl RunningMoves {
     }
 }
 
-/// Why the tenant has stayed, or the differences that were accepted.
+/// Why the tenant was not moved, or the differences that were accepted.
 fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
         (State::Refused, _) | (_, "") => tenant.error.clone(),
@@ -207,7 +207,7 @@ fn method_of(tenant: &EvacuatedTenant) -> String {
     plain(tenant.method().as_str_name(), "METHOD_")
 }
 
-/// Fails with the exit code of the first tenant that has stayed. `what` follows "2 of 5 tenants".
+/// Fails with the exit code of the first tenant that was not moved. `what` completes the message "2 of 5 tenants …".
 fn verdict(evacuation: &Evacuation, what: &str) -> Result<(), Failure> {
     let exit = |tenant: &EvacuatedTenant| match tenant.state() {
         State::Refused => {
@@ -235,7 +235,7 @@ struct View {
     /// Empty while it runs.
     end_time: String,
     per_tenant_reason: String,
-    /// Of an upgrade.
+    /// Only for an upgrade.
     checks: Vec<CheckView>,
     tenants: Vec<TenantView>,
 }
@@ -260,10 +260,10 @@ struct TenantView {
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    /// Of a move that has started.
+    /// Set once the move has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     move_status: Option<MoveStatus>,
-    /// In a dry run.
+    /// Only in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Plan>,
 }
@@ -378,7 +378,7 @@ impl Show for View {
         );
         let mut tenants =
             table(head, self.tenants.iter().map(row)).or(&format!("{} had no tenants", self.group));
-        // A dry run has not begun.
+        // A dry run has no start time.
         if !self.create_time.is_empty() {
             tenants = tenants.over(summary);
         }

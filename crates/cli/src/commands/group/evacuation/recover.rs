@@ -68,7 +68,7 @@ struct Outcome {
     /// "server", "archive" or "backup".
     method: String,
     operation: String,
-    /// It has what was committed by then.
+    /// The recovered tenant has everything that was committed by this time.
     data_time: String,
     /// From `data_time` to `last_seen`, or else to the start of the recovery.
     lost_ms_at_most: Option<u64>,
@@ -175,7 +175,7 @@ pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
     false
 }
 
-/// Since a member last reported. `None` if none has reported to the registry's present leader.
+/// The time since a member last reported. `None` if no member has reported to the registry's current leader.
 fn silence(group: &v1::Group) -> Option<Duration> {
     let members = group.members.iter();
     members.filter_map(|member| Duration::try_from(member.last_seen?).ok()).min()

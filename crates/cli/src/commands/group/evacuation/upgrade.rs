@@ -1,4 +1,4 @@
-//! `reeve group upgrade`: takes a group's tenants to a group with a newer PostgreSQL.
+//! `reeve group upgrade`: moves a group's tenants to a group with a newer PostgreSQL.
 
 use std::collections::BTreeMap;
 

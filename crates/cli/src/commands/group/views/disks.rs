@@ -11,7 +11,7 @@ pub struct WithDisks<T> {
     #[serde(flatten)]
     group: T,
     disks: Vec<Disk>,
-    /// Why it gets no new tenants.
+    /// Why the group gets no new tenants.
     #[serde(skip_serializing_if = "String::is_empty")]
     shortage: String,
 }

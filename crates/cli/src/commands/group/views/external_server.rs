@@ -1,4 +1,4 @@
-//! Output for an external group: its server, its agents, and what works there.
+//! Output for an external group: its server, its agents, and the features that it supports.
 
 use reeve_client::v1::{self, feature_support::Level};
 use serde::Serialize;
@@ -31,7 +31,7 @@ pub struct Feature {
 }
 
 impl ExternalServer {
-    /// `None` for an own group.
+    /// `None` for a group whose PostgreSQL Reeve runs.
     pub fn of(group: &v1::Group) -> Option<ExternalServer> {
         let server = group.external.as_ref()?;
         let acting = group.members.iter().find(|member| member.name == group.primary);

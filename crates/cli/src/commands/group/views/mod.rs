@@ -21,7 +21,7 @@ pub struct Group {
     pub fenced: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
-    /// How long its site works without the registry.
+    /// How long the group's site keeps working without the registry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offline_limit_ms: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -16,7 +16,7 @@ pub struct GroupPolicy {
     /// The zone that holds every member.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub only_zone: String,
-    /// 0: never promoted.
+    /// A member with priority 0 is never promoted.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub priorities: BTreeMap<String, u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -25,13 +25,13 @@ pub struct Replication {
     pub next_primary: String,
     pub durability: String,
     pub synchronous_standbys: Vec<String>,
-    /// How many of those must flush a commit.
+    /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The length of the primary's lease that the group has chosen, and the length that an election waits for.
+    /// The primary's lease as configured for the group. An election waits for `lease_in_force_ms`.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
-    /// Why there is no primary, or no automatic failover. Empty while there are both.
+    /// Why the group has no primary or no automatic failover. Empty if it has both.
     pub problem: String,
     pub paused_until: Option<String>,
     pub pause_reason: String,
@@ -52,7 +52,7 @@ pub struct MemberReplication {
     pub lag_bytes: Option<u64>,
     pub replay_lag_bytes: Option<u64>,
     pub replay_lag_ms: Option<u64>,
-    /// Measured against the primary's last report, however old that is.
+    /// The lag relative to the primary's last report, however old that report is.
     #[serde(skip)]
     last_lag_bytes: Option<u64>,
     pub last_wal_ms: Option<u64>,
@@ -67,7 +67,7 @@ pub struct DivergedWal {
     pub timeline: u32,
     pub from_lsn: String,
     pub bytes: u64,
-    /// `None`: they were not counted.
+    /// `None` if the commits were not counted.
     pub commits: Option<u64>,
 }
 
@@ -94,7 +94,7 @@ impl From<&v1::ReplicationStatus> for Replication {
     }
 }
 
-/// A registry of release 0.1 sends none.
+/// Substitutes the default for 0, because a registry of release 0.1 sends no lease.
 fn or_default_lease(ms: u64) -> u64 {
     if ms == 0 { LEASE_MS } else { ms }
 }
@@ -114,7 +114,7 @@ fn problem(status: &v1::ReplicationStatus) -> String {
 }
 
 impl MemberReplication {
-    /// `has_reference`: a primary reports the position that lags are measured against.
+    /// `has_reference` is true if a primary reports the position that lags are measured against.
     fn new(member: &v1::MemberReplication, has_reference: bool) -> MemberReplication {
         MemberReplication {
             name: member.name.clone(),
@@ -165,7 +165,7 @@ impl MemberReplication {
         }
     }
 
-    /// A registry of release 0.1 knows only what a standby has received.
+    /// Formats the replay lag. A registry of release 0.1 reports only what a standby has received.
     fn replay_lag(&self) -> String {
         match (self.replay_lag_bytes, self.replay_lag_ms) {
             (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
@@ -205,7 +205,7 @@ impl Replication {
         !self.has_primary || self.members.iter().all(|member| member.role != "primary")
     }
 
-    /// Whether a member is missing, and no standby has received WAL for a lease.
+    /// Whether the primary is lost, a member is missing, and no standby has received WAL for the length of a lease.
     fn is_stuck(&self) -> bool {
         let is_quiet = |member: &MemberReplication| member.last_wal_ms.is_none_or(|ms| ms >= LEASE_MS);
         self.lacks_primary()
@@ -213,7 +213,7 @@ impl Replication {
             && self.members.iter().all(is_quiet)
     }
 
-    /// What a person needs to judge a promotion: each standby's lag, and when it last received WAL.
+    /// A table for choosing the standby to promote: each one's lag, and when it last received WAL.
     pub fn candidates(&self, primary: &str) -> Page {
         let row = |member: &MemberReplication| {
             let last_wal = member.last_wal_ms.map(|ms| format!("{:.1} s ago", ms as f64 / 1000.0));
@@ -334,7 +334,7 @@ pub struct Promotion {
     pub from: String,
     pub to: String,
     pub lsn: String,
-    /// `None`: the promotion was abandoned.
+    /// `None` if the promotion was abandoned.
     pub timeline: Option<u32>,
     pub began: String,
     pub ended: String,

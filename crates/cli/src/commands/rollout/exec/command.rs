@@ -1,4 +1,4 @@
-//! Runs the command once, with a port on the loopback interface that leads through the tunnel to one database.
+//! Runs the command once, with a loopback port that is tunnelled to one database.
 
 use std::ffi::OsString;
 use std::io;
@@ -21,7 +21,7 @@ const HOST: &str = "127.0.0.1";
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// How long output is read after the command has ended. A process that it left behind may hold the pipes.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
-/// These would send libpq elsewhere, or make it insist on TLS.
+/// These variables would send libpq to another server, or make it require TLS.
 const OVERRIDING: [&str; 7] = [
     "PGSERVICE",
     "PGHOSTADDR",
@@ -32,7 +32,7 @@ const OVERRIDING: [&str; 7] = [
     "PGSSLROOTCERT",
 ];
 
-/// What the agent sends first.
+/// The login details, which are the agent's first message.
 pub(super) struct Login<'a> {
     user: &'a str,
     pub(super) database: &'a str,
@@ -66,7 +66,7 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
     Err(failure.fix("give the program and each argument as a word of its own, or use: -- sh -c '...'"))
 }
 
-/// Returns none if the tunnel ended first; the command is then killed.
+/// Runs the command. Returns `None`, and kills the command, if the tunnel ends first.
 pub(super) async fn run(
     session: &Session,
     command: &[OsString],
@@ -147,7 +147,7 @@ async fn each_line(pipe: Option<impl AsyncRead + Unpin>, show: &impl Fn(&str)) {
     }
 }
 
-/// Kills a command that is still running when this is dropped, with the processes that it has started.
+/// When dropped, kills a command that is still running, and the processes that it has started.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {

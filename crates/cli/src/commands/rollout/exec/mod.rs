@@ -1,4 +1,5 @@
-//! `reeve rollout exec`: runs the team's own migration tool on the template, then for each tenant that the registry starts.
+//! `reeve rollout exec`: runs the team's own migration tool on the template, and then on each tenant as the rollout
+//! reaches it.
 
 mod command;
 mod runner;
@@ -99,7 +100,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
             failure = runner.serve_rollout(&id) => Err(failure),
         }
     };
-    // Dropping the work ends the commands.
+    // Dropping the future kills the running commands.
     let result = tokio::select! {
         result = work => result,
         failure = stop_requested(session) => Err(failure),
@@ -175,7 +176,7 @@ async fn stop_requested(session: &Session) -> Failure {
     Failure::new(exit, "the migration was stopped", why).fix("run this again to resume")
 }
 
-/// Without this, the rollout would pause by itself after a minute.
+/// Pauses the rollout now. Otherwise it would pause by itself only after a minute.
 async fn pause(session: &Session, id: &str, failure: Failure) -> Failure {
     let request = v1::ManageRolloutRequest {
         request_id: reeve_client::request_id(),

@@ -19,7 +19,8 @@ use crate::session::Session;
 use crate::{transfer, wait};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// The registry shows an agent's port until its next heartbeat. One that is shown for longer is a new attempt's.
+/// The registry keeps showing an agent's port until the agent's next heartbeat. A port that is still shown after this
+/// time belongs to a new attempt.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Runner<'a> {
@@ -75,8 +76,8 @@ impl<'a> Runner<'a> {
         served.map(drop)
     }
 
-    /// Runs the command for each attempt of an operation, until that ends. Without a slug it is the template's, and
-    /// its dump is returned too.
+    /// Runs the command for each attempt of an operation, until the operation ends. Without a slug, the operation
+    /// builds the template, and the template's dump is returned too.
     pub(super) async fn serve_operation(
         &self,
         id: &str,
@@ -116,7 +117,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns the dump, if the agent sent all of one. If the connection ends early, the operation says why.
+    /// Returns the dump, if the agent sent a complete one. If the connection ends early, the operation has the reason.
     async fn attempt(
         &self,
         mut tunnel: Tunnel,

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::output::{Page, col, cut, spare, table, time, to_the_second, wide};
 
-/// What the members have logged of one tenant.
+/// The slow statements that the members have logged for one tenant.
 #[derive(Debug, Serialize)]
 pub struct SlowLog {
     pub threshold_ms: u32,

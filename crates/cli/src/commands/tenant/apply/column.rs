@@ -1,4 +1,4 @@
-//! The columns of a tenant list, and a row as the CSV and YAML readers hand it over.
+//! The columns of a tenant list, and the rows that the CSV and YAML readers produce.
 
 use reeve_client::v1::claim::Kind;
 use reeve_domain::tenant::Setting;

@@ -33,7 +33,7 @@ pub(super) struct Entry {
     pub connections: Option<u32>,
     pub locale: Option<String>,
     pub claims: BTreeSet<Claim>,
-    /// The kinds of which `claims` is the whole list.
+    /// The kinds of claim for which `claims` is the complete list.
     pub claim_kinds: BTreeSet<Kind>,
     pub labels: BTreeMap<String, String>,
     pub settings: BTreeMap<String, Setting>,

@@ -17,9 +17,9 @@ use crate::wait::{self, ExpectedOutcome};
 const AGAIN: &str = "run the same command again; it does only what is left";
 /// How long one call waits for an operation.
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
-/// Leaves time to turn to another node, or to elect a leader.
+/// Leaves time to switch to another node, or to elect a leader.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Tries of an update whose tenant keeps changing between reading and writing.
+/// Attempts at an update whose tenant keeps changing between the read and the write.
 const UPDATE_TRIES: usize = 3;
 
 pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Compares a tenant list with the registry, and has the registry check every change before any is made.
+//! Compares a tenant list with the registry, and validates every change with the registry before any is made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::plain;
 use crate::session::Session;
 
-/// Rows that are checked or carried out at the same time; as many operations as one server runs by default.
+/// The most rows that are checked or applied concurrently. It equals a server's default limit on operations.
 pub(super) const AT_ONCE: usize = 8;
 
 /// What is to be done for one row.
@@ -248,7 +248,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
     }
 }
 
-/// The registry checked each new tenant alone. This finds a list that cannot fit as a whole.
+/// Checks that all new tenants fit together. The registry has only checked each one alone.
 async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Problems) -> Result<(), Failure> {
     let groups = group::all(session, "").await?.groups;
     let mut wanted: BTreeMap<(&str, bool), u32> = BTreeMap::new();

@@ -3,7 +3,7 @@
 use super::column::Position;
 use crate::failure::Failure;
 
-/// Messages that are printed, and rows that are named for each.
+/// The most messages that are printed.
 const MESSAGES_MAX: usize = 50;
 const POSITIONS_MAX: usize = 5;
 
@@ -42,7 +42,7 @@ impl Problems {
         messages.into_iter().map(line).chain(more).collect()
     }
 
-    /// Fails if there is any.
+    /// Fails if there are any problems.
     pub fn refuse(self, file: &str) -> Result<(), Failure> {
         let count = match self.count() {
             0 => return Ok(()),

@@ -34,7 +34,7 @@ pub(super) enum Outcome {
 }
 
 impl Report {
-    /// Before anything is done.
+    /// The report before any step has run.
     pub fn started(steps: &[Step]) -> Report {
         let line = |step: &Step| {
             let (action, result) = match step.action {
@@ -69,7 +69,7 @@ impl Report {
         report
     }
 
-    /// Records how a pending step ended, and returns the word for it.
+    /// Records how a pending step ended, and returns its `result` value.
     pub fn record(&mut self, at: usize, outcome: Outcome) -> &'static str {
         let line = &mut self.tenants[at];
         let (count, result) = match outcome {

@@ -6,7 +6,8 @@ use super::problems::Problems;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// The header is looked for in this many non-empty rows.
 const HEADER_ROWS_MAX: usize = 20;
-/// Appended as a last row. The `csv` crate lets an unclosed quote swallow the rest of a file, and then this is missing.
+/// A sentinel last row. If it is missing after parsing, an unclosed quote has swallowed the rest of the file, which the
+/// `csv` crate allows.
 const END: &str = "\0";
 
 struct Record {
@@ -18,7 +19,7 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     let (declared, text) = declared_delimiter(text);
     let text = format!("{text}\n{END}");
     let delimiters = declared.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
-    // The header is the row, and the delimiter the one, that gives the most known columns.
+    // Choose the header row and the delimiter that yield the most known columns.
     let mut best: Option<(usize, u8, usize)> = None;
     for delimiter in delimiters {
         for (at, record) in records(&text, delimiter).take(HEADER_ROWS_MAX).enumerate() {

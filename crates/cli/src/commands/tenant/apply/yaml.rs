@@ -19,7 +19,7 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     let options = serde_saphyr::options! {
         strict_booleans: true,
         with_snippet: false,
-        // Every tenant may merge the same defaults.
+        // Allow many aliases per anchor, because every tenant may merge the same defaults.
         budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false, max_nodes: 1_000_000, },
     };
     let Document(tenants) = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;

@@ -51,7 +51,7 @@ struct Receipt {
     request_time: String,
     operation_id: String,
     entries: Vec<Entry>,
-    /// Those that still have a database or backups.
+    /// The copies that still have a database or backups.
     copies: Vec<TenantCopy>,
 }
 
@@ -68,7 +68,7 @@ struct TenantCopy {
 struct Entry {
     subject: String,
     state: &'static str,
-    /// Since when it is gone, or until when it is expected to remain.
+    /// When it was removed, or until when it is expected to remain.
     time: String,
     detail: String,
 }
@@ -184,20 +184,21 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
     })
 }
 
-/// Tries what [`erase_copy`] does, so that a legal hold or a policy stops the command before anything is destroyed.
+/// A dry run of [`erase_copy`], so that a legal hold or a policy stops the command before anything is destroyed.
 async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
     if !copy.deleted {
         delete_copy(session, copy, true).await?;
     }
     match request_erasure(session, copy, None).await {
-        // Policies are evaluated before the tenant's state.
+        // The registry evaluates policies before the tenant's state, so this error means that the policies allow it.
         Err(failure) if !copy.deleted && failure.reason == Some(ErrorReason::WrongState) => Ok(()),
         tried => tried.map(drop),
     }
 }
 
-/// Each deletion and erasure is a call of its own, which policies judge and the copy's audit chain records. The
-/// tenant comes last, so that repeating the command after an approval does not need the tenant's approval again.
+/// Erases the copies. Each deletion and erasure is a separate call, which policies check and the copy's audit chain
+/// records. The tenant itself is erased last, so that repeating the command after a copy's approval does not need the
+/// tenant's approval again.
 async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
     let mut waiting: Option<Failure> = None;
     for copy in copies {
@@ -206,7 +207,7 @@ async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Fa
             .map_err(|failure| failure.doing(format!("copy {} and the tenant were not erased", copy.slug)))
         {
             Ok(()) => session.say(&format!("copy {} was erased", copy.slug)),
-            // All approvals are requested in one run.
+            // Continue, so that one run requests all approvals.
             Err(failure) if failure.reason == Some(ErrorReason::ApprovalRequired) => {
                 if let Some(earlier) = waiting.replace(failure) {
                     session.complain(&format!("{}: {}", earlier.what, earlier.why));
@@ -226,7 +227,8 @@ async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
             copy.slug
         ));
     }
-    // The registry forgets the slug of a tenant without backups, and then wants its id.
+    // The dry run returns the name to confirm with. It is the id if the tenant has no backups, since its slug is then
+    // forgotten.
     let tried = request_erasure(session, copy, None).await?;
     let receipt = Receipt::from(tried.erasure.unwrap_or_default());
     finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await
@@ -241,7 +243,7 @@ async fn delete_copy(
         request_id: reeve_client::request_id(),
         tenant: copy.tenant_id.clone(),
         confirm: copy.slug.clone(),
-        // Its erasure may still be rejected. The final backup then lets it be undeleted.
+        // The copy's erasure may still be rejected, so keep the final backup that allows an undelete.
         skip_drill: true,
         validate_only,
         ..Default::default()

@@ -1,4 +1,4 @@
-//! `reeve tenant move`: takes a tenant to another group, online where that is possible.
+//! `reeve tenant move`: moves a tenant to another group, online where that is possible.
 
 pub(crate) mod move_back;
 pub(crate) mod plan;
@@ -105,7 +105,7 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
     if let Some(why) = planner.refusal(&plan) {
         return Err(Failure::new(Exit::Conflict, format!("{slug} would not move"), why));
     }
-    // The registry has listed the steps of an online move, and the agent has ruled that out.
+    // The registry has listed the steps of an online move, but the agent has found that the move must be offline.
     if plan.online == Some(false) && !response.plan_operation.is_empty() {
         request.request_id = reeve_client::request_id();
         request.options.get_or_insert_default().offline = true;

@@ -40,9 +40,9 @@ pub struct MoveBack {
 struct Loss {
     tenant: String,
     to: String,
-    /// What was committed after this is lost.
+    /// Commits after this time are lost.
     data_time: String,
-    /// What differs from the data at that time, what was not checked, and a count.
+    /// The differences from the data at `data_time`, what was not checked, and a count.
     comparison: Vec<String>,
 }
 

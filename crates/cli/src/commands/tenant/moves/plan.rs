@@ -16,11 +16,11 @@ use crate::wait;
 
 /// How long the source's agent has for one inspection, without `--timeout`.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The reasons of an inspection with which the move would fail too.
+/// Inspection errors that would also fail the move itself.
 const FAILS_THE_MOVE: [&str; 3] = ["LOAD_FAILED", "RESTORE_LOST", "TENANT_LOST"];
 const CONCURRENT_INSPECTIONS: usize = 4;
 
-/// Asks the source's agent about one tenant after the other.
+/// Plans moves by asking the source's agent to inspect each tenant.
 pub(crate) struct Planner<'a> {
     session: &'a Session,
     options: MoveArgs,
@@ -79,7 +79,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The plan of each tenant that the dry run of a drain or an upgrade would move, by its id.
+    /// The plan for each tenant that a drain or an upgrade would move, by tenant id.
     pub async fn plan_all(&self, evacuation: &v1::Evacuation) -> Result<BTreeMap<String, Plan>, Failure> {
         let movable = evacuation.tenants.iter().filter(|tenant| tenant.error.is_empty());
         let plans = futures::stream::iter(movable).map(async |tenant| {
@@ -168,7 +168,7 @@ impl<'a> Planner<'a> {
         self.session.flags().timeout.unwrap_or(INSPECTION_TIMEOUT)
     }
 
-    /// An inspection changes nothing, so one that cannot be cancelled does no harm.
+    /// Cancels an inspection, and ignores errors: an inspection changes nothing.
     async fn cancel(&self, operation: &str) {
         let request = v1::CancelOperationRequest {
             request_id: reeve_client::request_id(),

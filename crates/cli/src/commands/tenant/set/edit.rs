@@ -27,7 +27,7 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    /// Changes nothing until `wanted` is changed.
+    /// An edit that changes nothing until the caller modifies `wanted`.
     pub fn of(tenant: &v1::Tenant) -> Edit {
         let before = Fields {
             display_name: tenant.display_name.clone(),
@@ -38,7 +38,7 @@ impl Edit {
         Edit { id: tenant.id.clone(), etag: tenant.etag.clone(), wanted: before.clone(), before }
     }
 
-    /// For a check that must not fail because the tenant has changed since it was read.
+    /// Drops the etag, for a dry run that must not fail if the tenant has changed since it was read.
     pub fn without_etag(mut self) -> Edit {
         self.etag.clear();
         self
@@ -84,7 +84,7 @@ impl Edit {
     ) -> v1::UpdateTenantRequest {
         let mut request = v1::UpdateTenantRequest { request_id, validate_only, ..Default::default() };
         let tenant = request.tenant.insert(v1::Tenant { id: self.id, etag: self.etag, ..Default::default() });
-        // Other fields stay empty, so that a repeated request is the same whatever has happened to them meanwhile.
+        // Other fields stay empty, so that a repeated request is identical even if they have changed meanwhile.
         for (path, _) in fields.into_iter().filter(|(_, is_sent)| *is_sent) {
             match path {
                 "claims" => tenant.claims = self.wanted.claims.iter().map(convert::claim).collect(),

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_home_stays_unless_it_is_named_or_disallowed() {
+    fn the_home_region_is_kept_unless_it_is_set_or_disallowed() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let before = v1::Tenant {
             region_policy: Some(v1::RegionPolicy { home: "vn".into(), allowed: list("vn sg eu") }),

@@ -83,7 +83,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ("--remove-header", Kind::Header, &args.remove_header),
         ("--remove-subject", Kind::Subject, &args.remove_subject),
     ])?;
-    // From the flags and not from what differs: a command that is repeated with its --request-id sends the same request.
+    // Choose the fields by the flags, not by what differs, so that a command repeated with its --request-id sends the
+    // same request.
     let fields = [
         ("display_name", args.display_name.is_some()),
         ("claims", !added.is_empty() || !removed.is_empty()),
@@ -126,7 +127,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     super::print(answer.into_inner().tenant, would, args.trial, session)
 }
 
-/// Something that is to be removed and is not there; most likely a typo.
+/// The first item to remove that the tenant does not have. It is most likely a typo.
 fn first_absent(fields: &Fields, claims: &[reeve_client::Claim], args: &Set) -> Option<String> {
     let claim = claims.iter().find(|claim| !fields.claims.contains(claim));
     let label = args.unlabel.iter().find(|name| !fields.labels.contains_key(*name));

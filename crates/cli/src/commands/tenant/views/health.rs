@@ -10,7 +10,7 @@ pub struct Health {
     pub grade: String,
     pub conditions: Vec<Condition>,
     pub vitals: Option<DatabaseStats>,
-    /// Since it was measured.
+    /// The age of the measurement.
     pub measured_ms: Option<u64>,
 }
 
@@ -64,7 +64,7 @@ impl From<v1::GetHealthResponse> for Health {
 }
 
 impl Health {
-    /// The answer in a line, and what it rests on.
+    /// A one-line summary, followed by the conditions behind it.
     pub fn page(&self) -> Page {
         let of = |grade: &str| -> Vec<&str> {
             let these = self.conditions.iter().filter(|one| one.grade == grade);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_stands_in_the_first_line() {
+    fn the_summary_is_the_first_line() {
         use v1::Grade::{Bad, Good, Unknown, Warning};
         let first =
             |grades: &[(&str, v1::Grade)]| health(grades).page().plain().lines().next().unwrap().to_owned();

@@ -27,7 +27,7 @@ pub struct Tenant {
     pub allowed_regions: Vec<String>,
     pub claims: Vec<Claim>,
     pub group: String,
-    /// Its group's primary sends no heartbeats. Left out while it does.
+    /// Its group's primary has stopped sending heartbeats. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub group_silent: bool,
     pub database: String,
@@ -38,7 +38,7 @@ pub struct Tenant {
     pub database_settings: BTreeMap<String, String>,
     pub schema_channel: String,
     pub schema_applied: u32,
-    /// 0: the newest.
+    /// 0 means the newest version.
     pub schema_target: u32,
     /// The names of those two versions, if the channel is pushed.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -54,7 +54,7 @@ pub struct Tenant {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
     pub current_operation: String,
-    /// Why a restore fenced it. Left out while nothing did.
+    /// Why a restore fenced the tenant. Omitted if it is not fenced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fenced_because: Vec<String>,
     pub create_time: String,
@@ -114,7 +114,7 @@ impl From<v1::Tenant> for Tenant {
 }
 
 impl Tenant {
-    /// `active` alone would suggest that its database works.
+    /// The state to display. If the group sends no heartbeats, `active` alone would suggest that the database works.
     fn state_text(&self) -> String {
         match self.group_silent && self.state == "active" {
             true => "active, health unknown".to_owned(),
@@ -230,7 +230,7 @@ impl Show for Tenants {
     }
 }
 
-/// A tenant, the group it lives in, and what last happened to it.
+/// A tenant, its group, and its latest operation.
 #[derive(Debug, Serialize)]
 pub struct Status {
     pub tenant: Tenant,

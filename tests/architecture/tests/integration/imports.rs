@@ -80,3 +80,28 @@ fn only_the_archive_uses_sled() {
         found.iter().partition(|breach| breach.starts_with("crates/registry/src/archive/"));
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:#?}");
 }
+
+/// The commands that the CLI's shared code names. `app.rs` dispatches to them, and unit tests may use them as examples.
+fn commands_in_shared_code(mut files: Vec<(String, String)>) -> Vec<String> {
+    files
+        .retain(|(file, _)| !file.starts_with("crates/cli/src/commands/") && file != "crates/cli/src/app.rs");
+    for (_, text) in &mut files {
+        text.truncate(text.find("\nmod tests {").unwrap_or(text.len()));
+    }
+    breaches(&files, &["crate::commands", "super::commands"])
+}
+
+#[test]
+fn the_clis_shared_code_imports_no_command() {
+    let is_found = |file: &str, text: &str| {
+        !commands_in_shared_code(vec![(format!("crates/cli/src/{file}"), text.to_owned())]).is_empty()
+    };
+    assert!(is_found("output/page.rs", "use crate::{commands::tenant::views::Tenant, session};"));
+    assert!(is_found("wait.rs", "fn f() { super::commands::op::get() }\nmod tests {}"));
+    assert!(!is_found("commands/top/mod.rs", "use crate::commands::tenant;"));
+
+    let files = sources("crates/cli/src");
+    assert!(files.iter().any(|(file, _)| file.starts_with("crates/cli/src/commands/")));
+    let found = commands_in_shared_code(files);
+    assert!(found.is_empty(), "{found:#?}");
+}

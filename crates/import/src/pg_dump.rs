@@ -8,7 +8,8 @@ use reeve_database::online::source::APPLICATION_NAME;
 pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
-/// The output of `pg_dump`, which ends in an error if it fails. Its own messages go to standard error.
+/// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. Its messages go to standard
+/// error.
 pub(crate) struct PgDump(Child);
 
 impl PgDump {
@@ -19,7 +20,7 @@ impl PgDump {
         // The tenant's server may be of a later major version, which reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
-            // The server converts the changes that follow, so it converts these rows too.
+            // The server converts the streamed changes to UTF-8, so let it convert these rows too.
             command.args(["--snapshot", id, "--encoding=UTF8", "--no-password"]);
             command.env("PGAPPNAME", APPLICATION_NAME);
         }

@@ -1,4 +1,4 @@
-//! Finds what a restored server may lack: transactions behind a jump of its clock, and the rows of unlogged tables.
+//! Finds what a restored server may lack: transactions after a jump of its clock, and the rows of unlogged tables.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -45,7 +45,7 @@ pub(crate) async fn unlogged_tables(
     Ok(warnings)
 }
 
-/// Reads the WAL around `stop_lsn` into a check. `files` is the output of `pgbackrest repo-ls`.
+/// Feeds the WAL around `stop_lsn` to `check`. `files` is the output of `pgbackrest repo-ls`.
 pub(crate) async fn read_wal(
     target: &Target,
     files: &str,
@@ -69,7 +69,7 @@ pub(crate) async fn read_wal(
     Ok(())
 }
 
-/// From the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
+/// The WAL segments from `lsn` on, given the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
 fn segments_from(files: &str, lsn: u64) -> Vec<String> {
     let mut newest: BTreeMap<u64, Segment> = BTreeMap::new();
     for segment in pgbackrest::segments(files) {

@@ -1,7 +1,7 @@
 //! Restores a group's whole PostgreSQL server from its WAL archive into a folder, with pgBackRest and no registry.
 //!
-//! A caller creates a [`Target`], and awaits [`Target::restore`]. However that ends, also if it is dropped, the caller
-//! then calls [`Target::clean_up`].
+//! A caller creates a [`Target`], and awaits [`Target::restore`]. The caller must then call [`Target::clean_up`], even
+//! if the restore failed or its future was dropped.
 
 mod checks;
 mod error;

@@ -20,7 +20,8 @@ use crate::target::Target;
 pub const SUPERUSER: &str = "ctl_agent";
 const POLL: Duration = Duration::from_millis(100);
 
-/// Only the folder's owner can reach the socket. Without hot standby, recovery needs none of the original's limits.
+/// Only the folder's owner can reach the socket. With hot standby off, recovery does not need the original server's
+/// limits.
 const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissions = 0700\nhot_standby = off\n\
     archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
     lc_messages = 'C'\ntimezone = 'UTC'\n";
@@ -72,7 +73,8 @@ impl Target {
             end_lsn: end_lsn.unsigned_abs(),
             databases,
         };
-        // An unlogged sequence that the WAL created is unreadable until crash recovery resets it from its flushed init fork.
+        // An unlogged sequence created during replay is unreadable until crash recovery resets it from its init fork.
+        // The checkpoint flushes that fork.
         sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;
         connection.close().await.map_err(failed)?;
         stop(server, Signal::QUIT).await?;

@@ -1,4 +1,4 @@
-//! Restores a base backup and replays the WAL, a second time if the server's clock has jumped.
+//! Restores a base backup and replays the WAL. It does both again if the server's clock has jumped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub struct Request<'a> {
     pub time: Option<jiff::Timestamp>,
 }
 
-/// How far a restore has come.
+/// The stages of a restore, for progress reports.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// The archive has a base backup, and this machine has its version of PostgreSQL.
@@ -94,7 +94,7 @@ impl Target {
             if let Some(lsn) = check.replay_to() {
                 report(Step::RestoringAgain);
                 for name in ["data", "tablespaces"] {
-                    // If something stays, pgBackRest refuses the folder.
+                    // If the removal fails, pgBackRest refuses the folder.
                     let _ = fs::remove_dir_all(self.folder.join(name));
                 }
                 self.pgbackrest(&restore).await?;
@@ -113,7 +113,8 @@ impl Target {
     }
 }
 
-/// From the output of `pgbackrest repo-ls`. PostgreSQL's own search ends at the first number that has no history file.
+/// The newest timeline in the output of `pgbackrest repo-ls`. PostgreSQL's own search would stop at the first missing
+/// history file.
 fn newest_timeline(files: &str) -> Option<u32> {
     let names = files.lines().filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
     names.filter_map(|name| u32::from_str_radix(name, 16).ok()).max()

@@ -10,10 +10,10 @@ use tokio::process::Command;
 
 use crate::error::{Error, failed, summary};
 
-/// With the socket's name, a longer path does not fit into a Unix socket's address.
+/// The longest folder path that, together with the socket's name, fits into a Unix socket address.
 const OUT_BYTES_MAX: usize = 90;
 
-/// The new folder, and who owns it.
+/// The new folder and its owner.
 pub struct Target {
     pub(crate) folder: PathBuf,
     /// `None`: the user of this process.
@@ -49,10 +49,10 @@ impl Target {
 
     /// Removes pgBackRest's configuration, and the whole folder unless the server was restored.
     pub fn clean_up(self, is_restored: bool) {
-        // It holds the passphrase and the bucket's keys.
+        // The configuration holds the passphrase and the bucket's keys.
         let _ = fs::remove_file(self.folder.join(CONFIG_FILE));
         if !is_restored {
-            // This command created it, and half a server is of no use.
+            // This command created the folder, and a partial restore is of no use.
             let _ = fs::remove_dir_all(&self.folder);
         }
     }
@@ -67,7 +67,7 @@ impl Target {
         }
     }
 
-    /// This process's environment does not configure it.
+    /// A command that runs as the folder's owner, without configuration from this process's environment.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         pgbackrest::clear_environment(&mut command);
@@ -90,7 +90,7 @@ impl Target {
     }
 }
 
-/// PostgreSQL refuses to run as root.
+/// Looks up the user to run as, since PostgreSQL refuses to run as root.
 fn user(name: &str) -> Result<(u32, u32), Error> {
     let users = fs::read_to_string("/etc/passwd").map_err(failed)?;
     let ids = users.lines().find_map(|line| {

@@ -57,7 +57,8 @@ pub(super) fn copy_files(
     for entry in entries.iter().filter(|entry| entry.has_data) {
         if entry.kind != "BLOBS" {
             writer.begin(ROWS_BLOCK, entry.id)?;
-            // A file has no length to check, but pg_dump ends INSERT statements with two empty lines.
+            // Detect a truncated file: it has no recorded length, but pg_dump ends INSERT statements with two empty
+            // lines.
             let empty_lines = copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
             if entry.copy.is_empty() && empty_lines < 2 {
                 return Err(incomplete(entry));
@@ -66,7 +67,7 @@ pub(super) fn copy_files(
         }
         let copied = large_objects.get_or_insert(0);
         writer.begin(LARGE_OBJECTS_BLOCK, entry.id)?;
-        // A tar archive's entry names a file that is never written.
+        // Try both names, because the entry in a tar archive names a file that pg_dump never writes.
         let lists = [format!("blobs_{}.toc", entry.id), "blobs.toc".to_owned()];
         let list = files.open(&lists[0]).or_else(|_| files.open(&lists[1]))?;
         for line in list.lines() {
@@ -146,7 +147,7 @@ struct Source {
 }
 
 impl Source {
-    /// Gives input to a method of [`Blocks`] until it has a result.
+    /// Feeds input to a method of [`Blocks`] until that method returns a result.
     fn decode<T>(
         &mut self,
         mut step: impl FnMut(&mut Blocks, &mut &[u8]) -> Result<Option<T>, pg_dump::Error>,
@@ -192,7 +193,7 @@ impl Read for Data<'_> {
 /// The files of a directory dump. A tar dump has the same ones.
 pub(super) enum Files {
     Folder(PathBuf),
-    /// With the offset and size of each file, by its name without folders.
+    /// A tar file, with the offset and size of each member, by base name.
     Tar(File, HashMap<String, (u64, u64)>),
 }
 
@@ -216,7 +217,8 @@ impl Files {
         Ok(Files::Tar(file, members))
     }
 
-    /// A tar archive's files share one position, so each but a list is read to its end before the next is opened.
+    /// Opens a file. A tar archive's files share one read position, so read each to its end before opening the next. A
+    /// `.toc` list is exempt, because it is read into memory.
     pub(super) fn open(&self, name: &str) -> io::Result<Reader> {
         if let Some(mut file) = self.find(name)? {
             if name.ends_with(".toc") {
@@ -239,7 +241,7 @@ impl Files {
     }
 
     fn find(&self, name: &str) -> io::Result<Option<Box<dyn Read + Send>>> {
-        // A dump must not make this program send other files of this machine.
+        // A dump must not be able to make this program upload other local files.
         if name.contains('/') {
             return Err(toc::damaged());
         }

@@ -1,12 +1,12 @@
-//! Converts a dump's text to UTF-8, and finds the bytes that its encoding does not have.
+//! Converts a dump's text to UTF-8, and detects bytes that are invalid in its encoding.
 
 use std::borrow::Cow;
 use std::io;
 
 use super::invalid;
 
-/// PostgreSQL's name for each encoding, then the label of the same one, or of a superset, in `encoding_rs`.
-/// The Korean ones and EUC_CN are left out, because its tables for them differ from PostgreSQL's.
+/// Maps PostgreSQL's encoding names to the `encoding_rs` label of the same encoding or a superset. The Korean encodings
+/// and EUC_CN are left out, because that crate's tables for them differ from PostgreSQL's.
 const NAMES: &str = "UTF8=utf-8 SQL_ASCII=utf-8 LATIN1=iso-8859-1 LATIN2=iso-8859-2 LATIN3=iso-8859-3 LATIN4=iso-8859-4 \
     LATIN5=iso-8859-9 LATIN6=iso-8859-10 LATIN7=iso-8859-13 LATIN8=iso-8859-14 LATIN9=iso-8859-15 LATIN10=iso-8859-16 \
     ISO_8859_5=iso-8859-5 ISO_8859_6=iso-8859-6 ISO_8859_7=iso-8859-7 ISO_8859_8=iso-8859-8 KOI8R=koi8-r WIN866=ibm866 \
@@ -18,7 +18,7 @@ const NAMES: &str = "UTF8=utf-8 SQL_ASCII=utf-8 LATIN1=iso-8859-1 LATIN2=iso-885
 pub struct Encoding {
     name: &'static str,
     table: &'static encoding_rs::Encoding,
-    /// A person named it, because the dump does not.
+    /// The user named the encoding, because the dump does not declare one.
     is_given: bool,
 }
 
@@ -43,7 +43,7 @@ impl Encoding {
         })
     }
 
-    /// The encoding to read a dump in, from what it declares and what `--encoding` says.
+    /// Chooses the encoding from the dump's declaration and `--encoding`.
     pub(super) fn choose(declared: Option<&str>, given: Option<Encoding>) -> io::Result<Encoding> {
         let declared = Encoding::parse(declared.unwrap_or("SQL_ASCII")).map_err(invalid)?;
         match given {
@@ -67,7 +67,7 @@ impl Encoding {
         let text = self.table.decode_without_bom_handling_and_without_replacement(bytes)?;
         let is_control = |c: char| ('\u{80}'..='\u{9f}').contains(&c);
         match self.name {
-            // Their tables are those of Windows, which has letters where these two have control characters.
+            // `encoding_rs` decodes these two as Windows code pages, which have letters in place of control characters.
             "LATIN1" | "LATIN5" => {
                 let pairs = bytes.iter().map(|byte| char::from(*byte)).zip(text.chars());
                 Some(pairs.map(|(byte, c)| if is_control(byte) { byte } else { c }).collect())
@@ -78,7 +78,8 @@ impl Encoding {
         }
     }
 
-    /// A SQL_ASCII database often has rows in UTF-8 too. Western text is practically never valid UTF-8 by chance.
+    /// Whether rows may be in UTF-8 instead, which is common in a SQL_ASCII database. Text in a Western encoding is
+    /// practically never valid UTF-8 by chance.
     fn may_be_mixed(self) -> bool {
         self.is_given && ["LATIN1", "LATIN9", "WIN1252"].contains(&self.name)
     }

@@ -10,10 +10,10 @@ use super::writer::Writer;
 use super::{Dump, Rows, archive, input, plain};
 
 impl Dump {
-    /// `table` is the name of the channel's history table, if that is not its tool's default.
+    /// Reads the history ahead. `table` is the name of the channel's history table, if that is not its tool's default.
     ///
-    /// A custom archive is read only once, so `again` opens another that has at least the tables that it is given, by
-    /// schema and name. If there is none, the history is sent where it lies.
+    /// A custom archive can be read only once. `again` therefore opens a second dump with at least the given tables
+    /// (schema and name). If it returns `None`, the history is sent at its original position in the dump.
     pub(super) fn read_history(
         &mut self,
         table: &str,
@@ -44,7 +44,7 @@ impl Dump {
     }
 }
 
-/// The rows that another archive has for these tables, by the ids of `tables`.
+/// Reads the rows of the same tables from another archive, keyed by the entry ids of `tables`.
 fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, Vec<u8>>> {
     let Rows::Custom(toc, reader) = other.rows else {
         return Ok(BTreeMap::new());
@@ -64,7 +64,7 @@ fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, 
     Ok(tables.iter().filter_map(find).collect())
 }
 
-/// The names that a history table may have. `table` is the channel's own.
+/// The names that a history table may have. `table` is the name that the channel configures.
 pub(crate) fn history_names(table: &str) -> Vec<&str> {
     let defaults = Layout::ALL.into_iter().filter_map(Layout::history_table);
     let mut names: Vec<&str> = defaults.collect();

@@ -1,4 +1,4 @@
-//! Tells a dump's format from its first bytes, and undoes its compression.
+//! Detects a dump's format from its first bytes, and decompresses it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
@@ -8,7 +8,7 @@ use flate2::read::MultiGzDecoder;
 use super::invalid;
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// A tar header.
+/// The size of a tar header.
 const HEAD_BYTES: u64 = 512;
 
 pub(super) type Reader = Box<dyn BufRead + Send>;
@@ -56,7 +56,7 @@ pub(super) fn reopen(mut file: &File) -> io::Result<Reader> {
     Ok(open(Box::new(file.try_clone()?))?.reader)
 }
 
-/// Copies a stream to a temporary file that has no name, so that nothing is left of it however this program ends.
+/// Copies a stream to an unnamed temporary file, which disappears even if this program is killed.
 pub(super) fn spool(mut reader: Reader) -> io::Result<File> {
     let no_space = |error: io::Error| match error.kind() {
         io::ErrorKind::StorageFull => {
@@ -73,7 +73,7 @@ pub(super) fn buffered(stream: impl Read + Send + 'static) -> Reader {
     Box::new(BufReader::with_capacity(BUFFER_BYTES, stream))
 }
 
-/// The first bytes, and a stream that still has them.
+/// Returns the first bytes, and a stream that still begins with them.
 fn peek(mut stream: Box<dyn Read + Send>) -> io::Result<(Vec<u8>, Box<dyn Read + Send>)> {
     let mut head = Vec::new();
     stream.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;

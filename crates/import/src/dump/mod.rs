@@ -70,7 +70,7 @@ impl Dump {
         Dump::detect(Box::new(stream), None, encoding)
     }
 
-    /// `file` has the same bytes as `stream`, if they can be read a second time.
+    /// Detects the format. If the input can be read a second time, `file` has the same bytes as `stream`.
     fn detect(
         stream: Box<dyn Read + Send>,
         file: Option<File>,
@@ -115,7 +115,7 @@ impl Dump {
         self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
     }
 
-    /// The roles that its grants name, and that neither the map has nor own a table.
+    /// The roles in the dump's grants that are not in the role map and own no table.
     pub fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
         let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
         let mut names: BTreeSet<String> =
@@ -124,12 +124,13 @@ impl Dump {
         names
     }
 
-    /// After an error, what was written must not be loaded.
+    /// Writes the archive. After an error, the output must not be loaded.
     pub fn write(self, out: &mut dyn Write) -> io::Result<()> {
         self.write_rows_of(None, out)
     }
 
-    /// Reads all of it, and returns an archive without rows, except for those of the history `table` or a default one.
+    /// Reads the whole dump, and returns an archive in which only the history table has rows: `table`, or a tool's
+    /// default.
     pub fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
         let histories = history::history_entries(&self.entries, table);
         let mut archive = Vec::new();
@@ -166,7 +167,7 @@ impl Dump {
     }
 }
 
-/// The dump is at fault, and not this machine.
+/// An error in the dump's content, as opposed to a local I/O error.
 fn invalid(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }

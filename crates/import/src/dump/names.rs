@@ -1,4 +1,4 @@
-//! Makes a statement name its table's schema. Until 2018, pg_dump left that to the `search_path`.
+//! Qualifies table names in statements with their schema. Until 2018, pg_dump relied on the `search_path` instead.
 
 use reeve_schema::lexer::Class;
 
@@ -23,7 +23,7 @@ pub(super) fn copy(entry: &Entry) -> String {
     format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
 }
 
-/// `sql` may be only the first line of a statement. Anything but an `INSERT` without a schema stays as it is.
+/// Adds the schema to an `INSERT` that lacks one, and leaves anything else unchanged. `sql` may be only a first line.
 pub(super) fn insert(sql: &str, schema: &str) -> String {
     let words = Words::of(sql, true);
     match words.0.get(2) {
@@ -34,7 +34,7 @@ pub(super) fn insert(sql: &str, schema: &str) -> String {
     }
 }
 
-/// The entry's definition, after the `search_path` that it was written for.
+/// The entry's definition, preceded by the `SET search_path` that it was written for.
 pub(super) fn definition(entry: &Entry) -> String {
     if entry.schema.is_empty() || entry.definition.is_empty() {
         return entry.definition.clone();

@@ -9,7 +9,7 @@ use crate::pg_dump::PgDump;
 /// Why a dump was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The URL is not repeated, because it may hold a password.
+    /// A URL with another scheme. The error does not quote it, because it may hold a password.
     #[error("the URL is not a postgresql:// one")]
     OtherUrl,
     #[error("pg_dump could not be started")]

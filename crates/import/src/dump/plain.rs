@@ -1,7 +1,7 @@
 //! Turns a plain SQL dump into the entries and data blocks of an archive.
 //!
-//! It accepts what pg_dump writes: definitions, rows, sequence values and large objects. Any other statement could depend
-//! on the order in which it runs, and a load has its own order.
+//! It accepts only what pg_dump writes: definitions, rows, sequence values and large objects. Any other statement could
+//! depend on the order of execution, which a load does not preserve.
 
 use std::io::{self, Write};
 
@@ -11,7 +11,7 @@ use super::toc::{DATA, Entry, POST_DATA, PRE_DATA};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, invalid, names};
 
-/// What only prepares psql's session, or what `pg_restore` does by itself.
+/// Statements that only prepare psql's session, or that `pg_restore` runs by itself.
 const SKIPPED: &str = "begin|commit|analyze|vacuum|\
     start transaction|reset|set session authorization|set role|set statement_timeout|\
     set lock_timeout|set idle_in_transaction_session_timeout|set transaction_timeout|set check_function_bodies|\
@@ -22,7 +22,7 @@ const OF_A_SERVER: &str = "create role|create user|alter role|alter user|create 
 /// The kinds of entry that come after the rows.
 const AFTER_ROWS: &str = "INDEX|INDEX ATTACH|CONSTRAINT|FK CONSTRAINT|CHECK CONSTRAINT|TRIGGER|RULE|POLICY|ROW SECURITY|\
     STATISTICS|EVENT TRIGGER|MATERIALIZED VIEW DATA";
-/// The kind of entry for a statement that begins in this way. It is the same with and without pg_dump's comments.
+/// Maps a statement's first words to its kind of entry. The kind is the same with and without pg_dump's comments.
 const KINDS: [(&str, &str); 9] = [
     ("grant|revoke|alter default privileges", "ACL"),
     ("comment on", "COMMENT"),
@@ -69,15 +69,15 @@ struct Converter<'a, 'w> {
     writer: &'a mut Writer<'w>,
     given: Option<Encoding>,
     entries: Vec<Entry>,
-    /// What pg_dump's last comment says about the next definition.
+    /// The entry that pg_dump's latest comment announced for the next definition.
     heading: Option<Entry>,
-    /// Where names without a schema are. Since 2018 pg_dump empties the search path, and there are none.
+    /// The schema of unqualified names. Since 2018, pg_dump empties the search path and qualifies every name.
     schema: Option<String>,
     tablespace: String,
     has_oids: bool,
-    /// Until then, statements are those of `--clean` and `--create`.
+    /// Whether an object has been defined yet. Earlier statements come from `--clean` and `--create`.
     has_objects: bool,
-    /// pg_dump's first comment has been read, and its last has not.
+    /// pg_dump's opening comment has been read, but not its closing comment.
     lacks_end: bool,
     block: Block,
 }
@@ -150,7 +150,8 @@ impl Converter<'_, '_> {
         }
     }
 
-    /// `--clean` drops everything first, and may replace a view with an empty one for that.
+    /// Whether a statement comes from `--clean`, which drops everything first, and may replace a view with an empty
+    /// one.
     fn is_cleanup(&self, words: &Words<'_>) -> bool {
         let drops = words.starts("drop") || words.starts("alter") && words.has("drop");
         let is_placeholder =
@@ -184,7 +185,7 @@ impl Converter<'_, '_> {
         if known == Some("DATABASE") && self.entries.iter().any(|entry| entry.kind == "DATABASE") {
             return Err(self.several_databases());
         }
-        // A heading counts only if it is about this statement, which it may not be in a file that was edited.
+        // Use the heading only if it matches this statement. In an edited file it may not.
         let heading = self.heading.take().filter(|heading| match known {
             Some(kind) => heading.kind == kind,
             None => KINDS.iter().all(|(_, kind)| heading.kind != *kind),
@@ -193,7 +194,7 @@ impl Converter<'_, '_> {
         let mut entry = match (heading, kind) {
             (Some(heading), _) => heading,
             (None, kind) => {
-                // Such as ALTER TABLE ... CLUSTER ON, which follows its index.
+                // Append to the previous entry a statement such as ALTER TABLE ... CLUSTER ON, which follows its index.
                 let is_open =
                     |last: &&mut Entry| !last.has_data && KINDS.iter().all(|(_, kind)| last.kind != *kind);
                 if let (None, Some(last)) = (&kind, self.entries.last_mut().filter(is_open)) {
@@ -373,7 +374,7 @@ fn heading(comment: &str) -> Option<Entry> {
     })
 }
 
-/// pg_dump's name for what a statement defines; `None` if it only changes an earlier definition.
+/// pg_dump's name for the kind of object that a statement defines. `None` if it only changes an earlier definition.
 fn kind_of(words: &Words<'_>) -> Option<String> {
     const ALTERED: [(&str, &str); 6] = [
         ("foreign key", "FK CONSTRAINT"),

@@ -1,4 +1,4 @@
-//! Finds the locale and the settings of a dump's database, and what an import cannot keep of it.
+//! Finds the locale and the settings of a dump's database, and those that an import cannot keep.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::toc::Entry;
 
 const NAMED_MAX: usize = 5;
 
-/// What the new tenant's database gets, and what the person must know about the rest.
+/// The locale and settings for the new tenant's database, with warnings about those that are not kept.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Properties {
     pub locale: Option<String>,

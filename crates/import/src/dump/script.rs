@@ -1,4 +1,4 @@
-//! Cuts a plain dump of any size into statements, psql commands and the rows of `COPY`.
+//! Splits a plain dump of any size into statements, psql commands and the rows of `COPY`.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
@@ -16,7 +16,7 @@ pub(super) enum Item {
     Comment(String),
     /// A line that begins with a backslash.
     Command(String),
-    /// With its semicolon. `is_valid` is false if it had bytes that its encoding lacks.
+    /// An SQL statement with its semicolon. `is_valid` is false if it had bytes that are invalid in its encoding.
     Statement { sql: String, is_valid: bool },
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Script {
     /// Where the last item began.
     pub(super) line: u64,
     pub(super) encoding: Encoding,
-    /// It began with a byte order mark, so an editor has converted it, whatever encoding it declares.
+    /// The file began with a byte order mark, so an editor has converted it to Unicode, whatever encoding it declares.
     pub(super) is_unicode: bool,
     pub(super) standard_strings: bool,
 }
@@ -94,7 +94,7 @@ impl Script {
         }
     }
 
-    /// About the last item. It never quotes the dump, which may hold a row there.
+    /// An error about the last item. It never quotes the dump, because the text may be row data.
     pub(super) fn error(&self, what: &str) -> io::Error {
         invalid(format!("line {}: {what}", self.line))
     }
@@ -123,7 +123,7 @@ impl Script {
             if !nesting.has_begun && !is_quoted {
                 return Ok(Item::Comment(self.take(self.text.len())));
             }
-            // A quote that is open is searched again only when a line may close it.
+            // While a quote is open, scan again only after a line that may close it.
             loop {
                 if !self.append_line()? {
                     return Err(self
@@ -173,7 +173,7 @@ impl Script {
     }
 }
 
-/// Where a semicolon does not end a statement: in parentheses, and in `BEGIN ATOMIC`.
+/// Tracks the places where a semicolon does not end a statement: parentheses, and `BEGIN ATOMIC`.
 #[derive(Default)]
 struct Nesting {
     has_begun: bool,
@@ -213,7 +213,7 @@ impl Nesting {
 pub(super) struct Words<'a>(pub(super) Vec<Token<'a>>);
 
 impl<'a> Words<'a> {
-    /// Of an `INSERT`, which may be huge, it takes only as many as name the table.
+    /// Splits a statement into tokens. For an `INSERT`, which may be huge, it stops after the table's name.
     pub(super) fn of(sql: &'a str, standard_strings: bool) -> Words<'a> {
         let mut lexer = Lexer::new(sql);
         lexer.standard_strings = standard_strings;
@@ -224,7 +224,7 @@ impl<'a> Words<'a> {
         Words(tokens)
     }
 
-    /// The position after the first occurrence of keywords that are separated by spaces.
+    /// The position after the first occurrence of `keywords`, a space-separated sequence.
     pub(super) fn after(&self, keywords: &str) -> Option<usize> {
         let found = (0..self.0.len()).find(|at| self.has_at(*at, keywords));
         found.map(|at| at + keywords.split(' ').count())

@@ -49,7 +49,7 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
         let archive = written(Ok(dump)).unwrap();
         assert!(ROWS.iter().all(|row| contains(&archive, row)), "{name}");
         assert!(contains(&archive, b"client_encoding = 'UTF8'"), "{name}");
-        // The agent applies those of the roles that the channel maps.
+        // Grants are kept, because the agent applies those for the roles that the channel maps.
         assert!(contains(&archive, b"GRANT"), "{name}");
         for left_out in ["hunter2", "CREATE DATABASE", "pg_restore_relation_stats"] {
             assert!(!contains(&archive, left_out.as_bytes()), "{name}: {left_out}");
@@ -61,7 +61,7 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
 }
 
 #[test]
-fn a_directory_is_read_like_a_tar_archive_and_must_be_whole() {
+fn a_directory_is_read_like_a_tar_archive_and_must_be_complete() {
     let folder = tempfile::tempdir().unwrap();
     let packed = bytes("18.tar.gz");
     let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(packed.as_slice()));
@@ -263,7 +263,7 @@ fn text_is_converted_and_invalid_bytes_are_named_by_table() {
 }
 
 #[test]
-fn the_locale_and_settings_are_kept_or_named() {
+fn the_locale_and_settings_are_kept_or_warned_about() {
     for name in ["18.sql", "18.dump"] {
         let dump = Dump::of_path(&fixture(name), None).unwrap();
         let found = Properties::of(&dump, None, &[]);

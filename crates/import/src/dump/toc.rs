@@ -7,7 +7,7 @@ pub(super) use reeve_schema::pg_dump::{DATA, POST_DATA, PRE_DATA};
 
 use super::{Encoding, cut_short, invalid, names};
 
-/// The newest that `pg_restore` 15 reads.
+/// The newest archive version that `pg_restore` 15 reads.
 const WRITTEN_VERSION: u8 = 14;
 const OFFSET_UNKNOWN: u8 = 1;
 
@@ -40,7 +40,8 @@ impl Entry {
         name.replace(char::is_control, "?")
     }
 
-    /// The others describe the source's server or database, or need a newer PostgreSQL only to speed up planning.
+    /// Whether the agent gets this entry. Omitted entries describe the source's server or database, or are planner
+    /// statistics, which need a newer PostgreSQL.
     fn is_sent(&self) -> bool {
         match self.kind.as_str() {
             "DATABASE" | "DATABASE PROPERTIES" | "SECURITY LABEL" => false,
@@ -69,7 +70,7 @@ pub(super) fn read(
     let mut entries = Vec::new();
     for _ in 0..header.entry_count {
         let entry = decode(&header.read_entry(source).map_err(refusal)?, toc.encoding)?;
-        // It is the first entry.
+        // ENCODING is the first entry.
         if entry.kind == "ENCODING" {
             toc.encoding = Encoding::choose(entry.definition.split('\'').nth(1), given)?;
         }

@@ -14,11 +14,12 @@ const TABLES_NAMED_MAX: usize = 20;
 pub(super) struct Writer<'a> {
     out: &'a mut dyn Write,
     chunk: Vec<u8>,
-    /// Once there is one, nothing more is written. The rest is only searched for other such tables.
+    /// The tables with invalid rows. After the first, nothing more is written, and the dump is only searched for
+    /// others.
     invalid: Vec<InvalidRows>,
     /// The rows of the entries that are kept here instead of being written.
     aside: BTreeMap<i64, Vec<u8>>,
-    /// The one of those that has begun and not ended.
+    /// The entry in `aside` whose block is open.
     current_aside: Option<i64>,
     /// If set, only these entries keep their rows; the blocks of the others are empty.
     pub(super) only: Option<Vec<i64>>,
@@ -50,7 +51,7 @@ impl<'a> Writer<'a> {
         self.aside = entries.map(|entry| (entry, Vec::new())).collect();
     }
 
-    /// Rows follow, or for each large object its OID and its bytes. An OID of 0 ends those.
+    /// Begins a data block. It holds rows, or else each large object's OID and bytes, ending with an OID of 0.
     pub(super) fn begin(&mut self, block: u8, entry: i64) -> io::Result<()> {
         self.is_discarding = self.only.as_ref().is_some_and(|only| !only.contains(&entry));
         self.current_aside =
@@ -80,7 +81,7 @@ impl<'a> Writer<'a> {
         self.int(0)
     }
 
-    /// Records that a row, counted from 1, is not in its encoding.
+    /// Records that a row, counted from 1, is invalid in its encoding.
     pub(super) fn refuse(&mut self, table: &str, row: u64, encoding: Encoding) {
         match self.invalid.last_mut().filter(|last| last.table == table) {
             Some(last) => last.count += 1,

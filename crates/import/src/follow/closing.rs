@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep};
 use super::FollowError;
 use super::source::{Foreign, refused};
 
-/// PostgreSQL does not let a session close its own database.
+/// Finds other databases to connect to, since PostgreSQL does not let a session close its own database.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn \
     AND datname <> current_database() AND has_database_privilege(oid, 'CONNECT') \
     ORDER BY datname <> 'postgres', datistemplate, datname LIMIT 5";
 const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_setting s, unnest(setconfig) AS setting, \
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
-/// The sessions in the database `$1` that could write: each one's role, whether that is a superuser, and whether the
-/// importing role may see its transaction and end it. Autovacuum has no role. The senders of other slots go on, and
-/// deliver the last changes.
+/// The sessions in the database `$1` that could write. It selects each session's role, whether that role is a
+/// superuser, and whether the importing role may see the session's transaction and end it. Autovacuum has no role.
+/// Other slots' WAL senders keep running, and deliver the last changes.
 const SESSIONS: &str = "SELECT pid, quote_ident(r.rolname), r.rolsuper, backend_type IS NOT NULL, \
         me.rolsuper OR NOT r.rolsuper AND (pg_has_role(r.oid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')) \
     FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid JOIN pg_roles me ON me.rolname = current_user \
@@ -44,10 +44,10 @@ pub(super) struct Backend {
     pub(super) can_be_ended: bool,
 }
 
-/// Acts on the source's database from another one.
+/// Closes and reopens the source's database, from a session in another database.
 pub struct Closer<'a> {
     foreign: &'a Foreign,
-    /// The other database.
+    /// The database that this session is connected to.
     pub(super) outside: String,
     place: Source,
     pub(super) session: Mutex<PgConnection>,
@@ -81,7 +81,7 @@ impl<'a> Closer<'a> {
         Ok(None)
     }
 
-    /// What keeps the database from being closed at this moment.
+    /// What currently prevents closing the database, if anything.
     pub(super) async fn obstacle(&self) -> Result<Option<String>, Error> {
         let mut session = self.session.lock().await;
         obstacle(&mut session, &self.foreign.database).await
@@ -95,13 +95,14 @@ impl<'a> Closer<'a> {
             return Err(not_closed(&why));
         }
         self.may_be_closed.store(true, Ordering::Relaxed);
-        // The setting protects the database when it is opened again only to be read.
+        // The read-only default protects the database if it is later reopened just to be read.
         let close = format!(
             "ALTER DATABASE {name} ALLOW_CONNECTIONS false; ALTER DATABASE {name} SET default_transaction_read_only = on"
         );
         sqlx::raw_sql(ours(close)).execute(&mut *session).await?;
 
-        // Later logins are refused, and clients that reconnect would never let this end.
+        // Wait only for logins already in progress. Later ones are refused, and reconnecting clients would prolong the
+        // wait for ever.
         let (began, mut starting) = (Instant::now(), logging_in(&mut session, database).await?);
         loop {
             let mut others = backends(&mut session, database).await?;
@@ -134,7 +135,7 @@ impl<'a> Closer<'a> {
         }
     }
 
-    /// Undoes [`Closer::close`], also one that was cut short. Returns whether there was one.
+    /// Undoes [`Closer::close`], even if that was interrupted. Returns whether there was anything to undo.
     pub(super) async fn reopen(&self) -> Result<bool, Error> {
         if !self.may_be_closed.load(Ordering::Relaxed) {
             return Ok(false);
@@ -149,7 +150,7 @@ impl<'a> Closer<'a> {
     }
 }
 
-/// `read_only` is the database's own `default_transaction_read_only` from before it was closed.
+/// The statements that reopen a database. `read_only` is its `default_transaction_read_only` from before it was closed.
 pub(super) fn reopening(database: &str, read_only: Option<&str>) -> String {
     let name = quoted(database);
     let setting = match read_only {
@@ -179,7 +180,7 @@ async fn obstacle(session: &mut PgConnection, database: &str) -> Result<Option<S
             "the end of session {pid} of role {role}, which the importing role may not end"
         )));
     }
-    // It could be committed after the copy is complete.
+    // A prepared transaction could be committed after the copy is complete.
     let is_prepared: bool = sqlx::query_scalar(PREPARED).bind(database).fetch_one(session).await?;
     Ok(is_prepared.then(|| "the end of a prepared transaction".to_owned()))
 }

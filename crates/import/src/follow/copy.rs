@@ -27,7 +27,7 @@ use crate::dump::Dump;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(200);
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Of the watch's rounds, one in so many checks the schema.
+/// `watch` checks the schema once in this many rounds.
 const ROUNDS_PER_SCHEMA_CHECK: u64 = 5;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
@@ -35,12 +35,12 @@ const SNAPSHOT_ATTEMPTS: u32 = 10;
 /// How long a step after the switch may take, while the source is closed.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a session of the import waits for a lock behind a statement that waits for this session.
+/// Whether one of the import's sessions is blocked by a statement that is itself waiting for this session.
 const IS_DEADLOCKED: &str = "SELECT EXISTS (SELECT FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) AS ahead \
     WHERE NOT l.granted AND l.mode = 'AccessShareLock' AND $2 = ANY (pg_blocking_pids(ahead)) \
     AND l.pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = $1))";
 
-/// How far the import has come.
+/// The import's current stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Uploading,
@@ -50,7 +50,7 @@ pub(super) enum Stage {
     Confirmed,
 }
 
-/// One import, with what is needed to end it at any moment.
+/// One import, with the state needed to clean up at any stage.
 pub struct Run<'a> {
     pub(super) foreign: &'a Foreign,
     pub(super) closer: &'a Closer<'a>,
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
         *self.stage.lock()
     }
 
-    /// The operation as it is. `None` if it has not begun, or no node answers.
+    /// Fetches the operation. `None` if it has not begun, or no node responds.
     pub(super) async fn look(&self) -> Option<v1::Operation> {
         tokio::time::timeout(CALL_TIMEOUT, self.caller.operation(self.operation_id()?)).await.ok()?
     }
@@ -206,8 +206,8 @@ impl<'a> Run<'a> {
         Err(FollowError::Locked { attempts: SNAPSHOT_ATTEMPTS })
     }
 
-    /// Returns if `pg_dump` waits behind a statement, such as TRUNCATE, that waits for `locks`. PostgreSQL cannot see
-    /// that `locks` in turn waits for `pg_dump`.
+    /// Returns only if `pg_dump` is blocked by a statement, such as TRUNCATE, that waits for the session `locks`.
+    /// PostgreSQL cannot detect this deadlock, because it does not know that `locks` waits for `pg_dump`.
     async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), FollowError> {
         let pid: i32 =
             sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
@@ -233,7 +233,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits until the operation has ended, and limits the pause meanwhile. `limit` is its start and its longest length.
+    /// Waits until the operation has ended, and fails if the pause lasts too long. `limit` is the pause's start and its
+    /// maximum length.
     async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), FollowError> {
         let (mut seen, mut advanced) = (None, Instant::now());
         loop {
@@ -244,7 +245,8 @@ impl<'a> Run<'a> {
                 }
                 check_running(operation)?;
                 let open = operation.steps.iter().position(|step| step.state() == v1::step::State::Open);
-                // Its time depends on the materialized views. An agent that reports on it ends it if it stalls.
+                // This step's duration depends on the materialized views. An agent that reports its progress also
+                // detects a stall.
                 let is_finishing = is_open(operation, Goal::FinishCopy) && operation.progress.is_some();
                 if seen.replace(open) != Some(open) || is_finishing {
                     advanced = Instant::now();
@@ -260,7 +262,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Returns when the source can no longer be followed, or must no longer be.
+    /// Checks the source repeatedly. Returns an error once the import cannot or must not continue.
     async fn watch(&self, lsn: u64, history: &History) -> FollowError {
         let mut round = 0;
         while self.stage() < Stage::Confirmed {
@@ -274,7 +276,7 @@ impl<'a> Run<'a> {
     }
 
     async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), FollowError> {
-        // An idle session might be ended before the switch needs it.
+        // Keep the session alive: an idle one might be ended before the switch needs it.
         self.closer.session.lock().await.ping().await.map_err(|error| failed(error.into()))?;
         let (source, mut session) = (&self.foreign.source, self.foreign.session.lock().await);
         let retained = slot::retained_bytes(source, &mut session).await.map_err(failed)?;
@@ -282,7 +284,7 @@ impl<'a> Run<'a> {
             return Err(FollowError::RetainedWal(retained));
         }
         history.check(&mut session).await.map_err(failed)?;
-        // Later the follower checks these. Until then, they save the rest of a load that is of no use.
+        // The follower makes these checks later. Making them during the load stops a doomed import early.
         if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
             slot::check(source, &mut session, lsn).await.map_err(failed)?;
             publication::check(source, &mut session).await.map_err(failed)?;
@@ -291,7 +293,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Fails if the operation is being undone. It says why once it has ended.
+/// Fails if the operation is being undone. The operation reports the reason once it has ended.
 pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError> {
     match operation.state() {
         State::Undoing | State::Undone | State::Stuck => {

@@ -1,4 +1,4 @@
-//! Ends an import, however far it has come: decides whether the source is reopened, and removes what was created there.
+//! Ends an import at any stage: decides whether to reopen the source, and removes what was created there.
 //!
 //! The source is reopened only if the tenant can no longer become active. Otherwise both could take writes.
 
@@ -14,7 +14,7 @@ use super::copy::{POLL_EVERY, Run, Stage, has_ended};
 
 /// The reason with which an import cancels its own operation.
 pub const CANCEL_REASON: &str = "its client stopped the import";
-/// How long the registry is asked whether the operation will be undone.
+/// How long to wait for the registry to decide whether the operation will be undone.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A source that has stopped answering must not keep the command from ending.
@@ -25,14 +25,14 @@ const CLEAN_UP: &str = "run `reeve tenant import --from URL --clean-up`";
 pub enum Outcome {
     /// The tenant is active, and the source stays closed.
     Active(Box<v1::Operation>),
-    /// The tenant cannot become active. After an error, the source may still be closed.
+    /// The tenant cannot become active. If `reopened` is an error, the source may still be closed.
     Undone { reopened: Result<(), Error> },
     /// The tenant may still become active, so the source stays closed.
     Unknown,
 }
 
 impl Run<'_> {
-    /// `ended` is the operation at its end, or `None` if the import stopped before that.
+    /// Ends the import. `ended` is the finished operation, or `None` if the import stopped earlier.
     pub fn conclude(&self, ended: Option<v1::Operation>) -> LocalBoxFuture<'_, Outcome> {
         Box::pin(conclude(self, ended))
     }

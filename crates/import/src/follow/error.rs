@@ -14,15 +14,15 @@ pub enum FollowError {
         "the URL leads to a connection pooler, such as PgBouncer, which cannot carry replication or end sessions"
     )]
     Pooler,
-    /// `reopening` has the statements that would open it.
+    /// The source database is closed. `reopening` holds the statements that would reopen it.
     #[error("the database is closed, perhaps by the switch of an earlier import")]
     Closed { reopening: String },
     #[error("it runs PostgreSQL {major}, and {oldest} or later is needed")]
     SourceTooOld { major: i32, oldest: i32 },
-    /// That import's sessions have this application name.
+    /// Another import is running. Its sessions have this application name.
     #[error("another import of this database is still running")]
     StillRunning { application_name: &'static str },
-    /// With PostgreSQL's message.
+    /// A statement failed, with PostgreSQL's message.
     #[error("a statement failed on the source")]
     Statement(String),
     #[error("{}: {}", .0.code(), .0)]
@@ -30,7 +30,7 @@ pub enum FollowError {
     /// In each attempt, a table was locked just as the copy began.
     #[error("the dump cannot begin")]
     Locked { attempts: u32 },
-    /// With the number of bytes.
+    /// The source retains too much WAL: this many bytes.
     #[error("the source kept more WAL for the import than it may")]
     RetainedWal(u64),
     #[error("cannot listen on a loopback port")]

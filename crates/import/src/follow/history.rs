@@ -1,7 +1,7 @@
-//! Notices a migration that runs on the source during an import, also one that changes only rows.
+//! Detects a migration that runs on the source during an import, even one that changes only rows.
 //!
-//! The tenant's ledger is written from the dump. A later row in the tool's history would be copied, and Reeve would run
-//! that migration a second time.
+//! The tenant's migration ledger is written from the dump. If a later migration were copied, the ledger would lack it,
+//! and Reeve would run it a second time.
 
 use reeve_database::Error;
 use reeve_database::identifiers::ours;

@@ -6,8 +6,8 @@
 //! ```
 //! The slot is temporary, so a command that is killed cannot fill the source's disk. It cannot be resumed either.
 //!
-//! A caller opens the [`Foreign`] database, checks its [`Needs`], and awaits [`Run::copy`]. However that ends, also if it
-//! is dropped, the caller then awaits [`Run::conclude`].
+//! A caller opens the [`Foreign`] database, checks its [`Needs`], and awaits [`Run::copy`]. The caller must then await
+//! [`Run::conclude`], even if the copy failed or its future was dropped.
 
 mod closing;
 mod copy;
@@ -52,10 +52,10 @@ pub type Call<'a, T> = LocalBoxFuture<'a, Result<T, CallerError>>;
 
 /// How the import reaches the user, the registry and the agent.
 pub trait Caller: Sync {
-    /// Shows how far the import has come.
+    /// Shows a progress message.
     fn progress(&self, message: &str);
 
-    /// Shows a message that the user must see, also one who has asked for no progress.
+    /// Shows a message that the user must see, even if progress messages are turned off.
     fn notice(&self, message: &str);
 
     /// Reads an operation. `None` if no node answers.
@@ -73,7 +73,7 @@ pub trait Caller: Sync {
 
 /// Creates the tenant from a dump, as an import that does not follow its source would.
 pub trait Loader {
-    /// Begins to dump the source in an exported snapshot. Also returns what to ask of the registry.
+    /// Begins to dump the source in an exported snapshot. Also returns the import request for the registry.
     fn read(&mut self, snapshot: String) -> Call<'_, (Dump, v1::Import)>;
 
     /// Starts the operation that creates the tenant.

@@ -13,7 +13,7 @@ use super::closing::{self, Closer};
 use super::source::{Foreign, failed, refused};
 use crate::pg_dump::{INSTALL, PgDump};
 
-/// One slot and one sender carry the changes, and the comparison needs another of each.
+/// The replication slots and WAL senders needed: one of each for the changes, and one of each for the comparison.
 pub const SLOTS: i64 = 2;
 const NAMES_MAX: usize = 5;
 
@@ -29,7 +29,7 @@ const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS
         EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes, \
         EXISTS (SELECT FROM pg_replication_slots WHERE datoid = d.oid) AS publishes \
     FROM pg_roles, pg_database d WHERE rolname = current_user AND datname = current_database()";
-/// Each of these has the relations in `$1`.
+/// Each of these queries takes the relations as `$1`.
 const OTHER_OWNERS: &str = "SELECT DISTINCT relowner::regrole::text FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1";
 const UNREADABLE: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1::bigint[]::oid[]) \
@@ -46,7 +46,7 @@ pub struct Needs<'a> {
 
 pub struct Need {
     pub what: String,
-    /// `None` if it is met.
+    /// How to meet the need. `None` if it is met.
     pub remedy: Option<String>,
 }
 
@@ -87,7 +87,7 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     ));
     let has_pg_dump = PgDump::major().is_some_and(|major| major >= foreign.major);
     needs.push(need(has_pg_dump, format!("pg_dump {} or later on this machine", foreign.major), INSTALL));
-    // Until then the plan would only repeat what is missing.
+    // Try a replication connection only once the other needs are met, or its error would repeat them.
     if needs.iter().all(|need| need.remedy.is_none()) {
         let login = foreign.source.replication().await.err();
         let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -121,7 +121,7 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     Ok(Needs { list: needs, plan: Some(plan) })
 }
 
-/// The needs that the catalogs show, and notes.
+/// The needs that can be checked in the server's catalogs, and notes for the user.
 async fn of_server(
     foreign: &Foreign,
     session: &mut PgConnection,

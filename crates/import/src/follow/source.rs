@@ -1,4 +1,4 @@
-//! The import's first session on its source, which holds its lock and later removes what it has created.
+//! The import's first session on its source. It holds the import's lock, and later removes what the import created.
 
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ use super::url::Address;
 use super::{Caller, FollowError, closing};
 
 const OLDEST_MAJOR: i32 = 13;
-/// A pooler refuses or drops a login's settings.
+/// A setting that is sent at login to detect a connection pooler, which refuses or drops it.
 const MARKER: &str = "reeve.import";
 const PROBE: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     coalesce(current_setting('reeve.import', true), '') = 'on'";
-/// It ends with the session, so it tells a running import from one that was killed. The keys spell "reev" and "impo".
+/// The lock is released with its session, which distinguishes a running import from a killed one. The keys spell "reev"
+/// and "impo".
 const LOCK: &str = "SELECT pg_try_advisory_lock(1919247734, 1768779887)";
 const END_OTHERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() \
     AND usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()";
@@ -34,7 +35,7 @@ pub struct Foreign {
     pub(super) options: PgConnectOptions,
     pub(super) database: String,
     pub(super) major: i32,
-    /// It stays open while the database is closed.
+    /// This session stays connected while the database is closed to new ones.
     pub(super) session: Mutex<PgConnection>,
     pub(super) pid: i32,
 }
@@ -67,7 +68,7 @@ impl Foreign {
     pub fn leftovers(&self) -> LocalBoxFuture<'_, Result<Vec<String>, FollowError>> {
         Box::pin(async move {
             let names = publication::leftovers(&self.source).await.map_err(failed)?;
-            // The source may be a tenant of another fleet, which is moving it.
+            // A publication with a slot is still in use: the source may be a tenant that another fleet is moving.
             let has_slot =
                 "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = ANY ($1))";
             let mut session = self.session.lock().await;

@@ -1,4 +1,4 @@
-//! An import's part of the switch. It cannot hold the source's clients, so closing the source disconnects them.
+//! An import's part of the switch. An import cannot pause the source's clients, so closing the source disconnects them.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
 
-/// Without the registry the tenant could not be activated, so the source is not closed on an older permission.
+/// The source is closed only if the registry's permission is this recent, since activating the tenant needs the
+/// registry.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The latest permission, and when the registry gave it.
@@ -30,7 +31,8 @@ pub(super) struct ImportSwitch<'a> {
 }
 
 impl<'a> ImportSwitch<'a> {
-    /// Also returns where [`ask_registry`] puts the permission, and where the follower's reports arrive.
+    /// Also returns the sender on which [`ask_registry`] publishes the permission, and the receiver of the follower's
+    /// reports.
     pub(super) fn new(
         run: &'a Run<'a>,
         history: &'a History,

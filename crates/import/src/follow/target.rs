@@ -1,4 +1,4 @@
-//! The connection to the step `receive_changes`, and a loopback port whose sessions it carries to the side database.
+//! The connection to the agent's `receive_changes` step, which also tunnels a loopback port to the side database.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -24,7 +24,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// `lsn` is that of the dump. Returns how to log in to the side database, which works while [`Target::serve`] runs.
+    /// Connects to the agent; `lsn` is the dump's position. Returns a login for the side database, which works while
+    /// [`Target::serve`] runs.
     pub(super) async fn connect(
         caller: &dyn Caller,
         endpoints: Vec<v1::Endpoint>,
@@ -50,7 +51,7 @@ impl Target {
         Ok((Target { tunnel, listener }, options))
     }
 
-    /// Carries sessions and reports. It returns only when the connection has ended.
+    /// Forwards sessions and progress reports. It returns only when the connection has ended.
     pub(super) async fn serve(&mut self, mut reports: watch::Receiver<v1::MoveProgress>) -> FollowError {
         let mut sessions = JoinSet::new();
         loop {
@@ -69,7 +70,7 @@ impl Target {
         }
     }
 
-    /// Lets the step succeed. The operation says whether it has.
+    /// Asks the agent to complete the step. The operation reports whether it succeeded.
     pub(super) async fn finish(mut self, proof: &[String]) {
         let mut message = [vec![DONE], proof.join("\n").into_bytes()].concat();
         message.truncate(FRAME_BYTES_MAX);

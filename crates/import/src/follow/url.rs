@@ -1,7 +1,7 @@
 //! Reads a `postgresql://` URL, the `PG` variables and the password file as libpq does.
 //!
-//! `pg_dump` gets the URL as it is, and the import's own sessions must reach the same server in the same way. What they
-//! cannot do is refused. No error quotes the URL, because it may hold a password.
+//! `pg_dump` gets the URL unchanged, and the import's own sessions must reach the same server in the same way.
+//! Parameters that those sessions do not support are refused. No error quotes the URL, because it may hold a password.
 
 use std::path::PathBuf;
 
@@ -50,7 +50,7 @@ const REFUSED: [(&str, &str); 9] = [
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
 ];
 
-/// Why a URL cannot be followed.
+/// Why a URL cannot be used with `--follow`.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct UrlError {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_never_shows_the_password() {
+    fn a_refusal_never_shows_the_password() {
         for (url, why) in [
             ("secret.dump", "not a postgresql:// URL"),
             ("postgres://a:x@secret@h/d", "has an @"),

@@ -140,7 +140,7 @@ fn render_config(
     Ok(text)
 }
 
-/// Restores into the new folder, and says how far it has come.
+/// Restores into the new folder, and prints the progress.
 async fn restore(
     target: &Target,
     args: &RestoreServer,
@@ -244,7 +244,7 @@ struct Restored {
     data_dir: String,
     socket_dir: String,
     bin_dir: String,
-    /// Empty: the user that ran the command.
+    /// The folder's owner. Empty if it is the user that ran the command.
     owner: String,
     /// Empty if no transaction was replayed.
     last_commit: String,

@@ -23,9 +23,9 @@ use crate::session::Session;
 use crate::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::wait::{self, ExpectedOutcome};
 
-/// Frames that wait for the network.
+/// The most frames that are buffered for sending.
 const FRAMES_AHEAD: usize = 4;
-/// How long the rollback of a refused import is waited for, so that its slug is free for the next try.
+/// How long to wait for the rollback of a refused import, so that its slug is free for the next attempt.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Create a tenant from a dump, or from a live PostgreSQL database
@@ -80,13 +80,13 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
 }
 
 impl Import {
-    /// The caller may not be allowed to read channels. The agent then checks the history when it arrives.
+    /// The channel, or an empty one if the caller may not read channels. The agent then checks the history instead.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
         let channel = crate::commands::schema::get(session, &self.create.channel).await;
         channel.unwrap_or_default()
     }
 
-    /// Reads the dump's definitions and history, and says what will not be kept.
+    /// Reads the dump's definitions and history, and warns about what will not be kept.
     async fn read(
         &mut self,
         channel: &v1::SchemaChannel,
@@ -171,7 +171,7 @@ fn history_table(channel: &v1::SchemaChannel) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-/// Loads the definitions and the history into a scratch database, if a server can take one.
+/// Loads the definitions and the history into a scratch database, if a server has room for one.
 async fn try_without_rows(
     args: &Create,
     import: v1::Import,
@@ -213,7 +213,7 @@ fn cannot_open(error: OpenError, from: &str) -> Failure {
     }
 }
 
-/// The agent refuses them too, but only after the tenant has been created.
+/// Fails if the channel does not allow large objects. The agent checks that too, but only after the tenant is created.
 async fn check_large_objects(session: &Session, channel: &str) -> Result<(), Failure> {
     let is_refused = match crate::commands::schema::get(session, channel).await {
         Ok(schema) => !schema.large_objects,
@@ -250,7 +250,7 @@ async fn send(
     converted.await.map_err(Stopped::Here)?;
     agent.write_u32(0).await.map_err(Stopped::Agent)?;
     agent.flush().await.map_err(Stopped::Agent)?;
-    // The agent closes when it has read everything. The operation says whether it did.
+    // The agent closes the connection once it has read everything. The operation reports whether it succeeded.
     let _ = agent.read_u8().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Ends an import that follows its source, and says what has become of the tenant and the source.
+//! Ends an import that follows its source, and reports the final state of the tenant and the source.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// An import holds its slug until it is undone, and the user may repeat the command at once.
+/// How long to wait for the undo. An import holds its slug until then, and the user may repeat the command at once.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `ended` is the operation at its end, or why the import stopped before that.
+/// Cleans up and prints the result. `ended` is the finished operation, or the error that stopped the import earlier.
 pub(super) async fn conclude(
     run: &Run<'_>,
     ended: Result<v1::Operation, Failure>,
@@ -42,7 +42,7 @@ pub(super) async fn conclude(
     }
 }
 
-/// Waits for the undo, and returns the better of the command's reason and the operation's.
+/// Waits for the undo, and returns the command's error or the operation's, whichever explains more.
 async fn explain(run: &Run<'_>, ended: Result<v1::Operation, Failure>, session: &Session) -> Failure {
     let verdict = |operation: &v1::Operation| {
         let unconfirmed = || Failure::error(format!("{} ended before the switch", operation.id), "");

@@ -71,7 +71,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         session,
     )?;
     if import.create.trial.dry_run {
-        // The trial reads the whole database, and must not keep a real import out meanwhile.
+        // Release the source first: the trial reads the whole database, and must not block a real import meanwhile.
         drop(closer);
         drop(foreign);
         let (dump, order) = import.read(&channel, None, session).await?;
@@ -99,7 +99,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
     ending::conclude(&run, ended, session).await
 }
 
-/// Lets the registry refuse the tenant before the source is touched.
+/// Validates the new tenant with the registry, before the source is touched.
 async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
     // The caller may not be allowed to read the cluster's version.
     if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {

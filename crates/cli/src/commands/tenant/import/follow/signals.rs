@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Exit, Failure};
 
-/// SIGINT, SIGTERM and SIGHUP. None of them ends the process any more, also after this is dropped.
+/// Handlers for SIGINT, SIGTERM and SIGHUP. These signals no longer end the process, even after this is dropped.
 pub(super) struct Signals(Vec<Signal>);
 
 impl Signals {
@@ -24,7 +24,7 @@ impl Signals {
     }
 }
 
-/// As under `nohup`, which a handler would defeat.
+/// Whether SIGHUP is ignored, as under `nohup`. Installing a handler would undo that.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

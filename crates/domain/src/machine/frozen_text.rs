@@ -13,6 +13,8 @@ pub const NOT_CHECKED: &str = "not checked: ";
 pub const ACCEPTED: &str = "accepted: ";
 /// Begins a scan's line if the tenant could not connect, so that its statements were not tried.
 pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
+/// The only record that a leak ended a rotation's wait for clients, in a cluster older than release 0.4.
+pub const LEAKED_ROTATION: &str = "clients: leaked, nobody is waited for";
 
 // Subjects of findings. A finding's id is a hash of its subject.
 
@@ -62,6 +64,7 @@ mod tests {
             (NOT_CHECKED, "not checked: "),
             (ACCEPTED, "accepted: "),
             (ESCAPES_NOT_CHECKED, "not checked: escapes from its database"),
+            (LEAKED_ROTATION, "clients: leaked, nobody is waited for"),
             (ORPHANED, "nobody's "),
             (MORE_FINDINGS, "and more of them"),
             (ACCEPTING_DATA_LOSS, "accepting data loss"),

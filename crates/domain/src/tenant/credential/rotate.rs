@@ -5,7 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::frozen_text::LEAKED_ROTATION;
 use crate::machine::operation::{
     self, DesiredChange, Goal, Kind, NewOperation, Operation, Priority, SchedulingOptions, Step, Wait,
 };
@@ -17,10 +19,10 @@ use crate::tenant::{Status, Tenant};
 
 /// The shortest and the longest time that clients may be waited for.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
+/// The timeout of a wait for clients that a leak has ended. It is outside [`GRACE_MS`], so no other wait has it.
+const NO_GRACE_MS: u64 = 0;
 /// Holders that the proof names.
 const NAMED_MAX: usize = 8;
-/// What the wait for clients says of itself once it is called off.
-const NOBODY: &str = "clients: leaked, nobody is waited for";
 
 /// An order to change a tenant's password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,7 +149,13 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
         return Ok(None);
     }
     if drain == operation.cursor {
-        operation.steps[drain].proof = vec![NOBODY.to_owned()];
+        let step = &mut operation.steps[drain];
+        if state.cluster.version >= RELEASE_0_4 {
+            step.timeout_ms = NO_GRACE_MS;
+            step.proof = vec!["clients: not waited for, because the credential leaked".to_owned()];
+        } else {
+            step.proof = vec![LEAKED_ROTATION.to_owned()];
+        }
         operation.wait = None;
         operation::advance(state, at, &mut operation)?;
     } else {
@@ -205,8 +213,8 @@ pub fn is_drained(state: &State, operation: &Operation) -> bool {
 
 /// Whether it changes a password that has leaked: then it has no step that waits for clients, or that was called off.
 pub fn is_leaked(operation: &Operation) -> bool {
-    let waits =
-        |step: &Step| step.goal == Goal::DrainClients && !step.proof.iter().any(|line| line == NOBODY);
+    let is_ended = |step: &Step| step.timeout_ms == NO_GRACE_MS || step.proof == [LEAKED_ROTATION];
+    let waits = |step: &Step| step.goal == Goal::DrainClients && !is_ended(step);
     operation.kind == Kind::Rotate && !operation.steps.iter().any(waits)
 }
 

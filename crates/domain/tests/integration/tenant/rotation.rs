@@ -2,6 +2,7 @@
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::access::role::Role;
+use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::machine::command::Answer;
 use reeve_domain::machine::operation::plan::{OperationDecision, Reason, decide_next, orders_for, plan};
@@ -9,7 +10,7 @@ use reeve_domain::machine::operation::{Goal, Outcome, Retry, SchedulingOptions, 
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::credential::rotation_schedule::{Schedule, due};
 use reeve_domain::tenant::credential::{
-    Acknowledge, CredentialRead, HOLDERS_PER_PRINCIPAL_MAX, NextCredential, Rotate, Slot, behind,
+    Acknowledge, CredentialRead, HOLDERS_PER_PRINCIPAL_MAX, NextCredential, Rotate, Slot, behind, is_leaked,
 };
 use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, TenantId};
 
@@ -421,4 +422,37 @@ fn the_schedule_rotates_the_oldest_a_few_at_a_time_and_backs_off_after_a_failure
     let nobody = AgentLiveness::default();
     let silent = due(&world.state, &TenantCounts::of(&world.state), &nobody, Stamp(world.now), schedule);
     assert!(silent.is_empty(), "a rotation is due on a silent agent");
+}
+
+/// A rotation whose wait for clients was ended by a leak, in a cluster of this version.
+fn ended_by_a_leak(cluster_version: u32) -> TestCluster {
+    let mut world = hospital();
+    world.state.cluster.version = cluster_version;
+    read(&mut world, EHR, "p1");
+    rotate(&mut world, 2, false);
+    world.report(&world.operation(2), Outcome::Done);
+    rotate(&mut world, 3, true);
+    assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
+    world
+}
+
+#[test]
+fn a_leak_is_recognised_however_its_proof_is_worded() {
+    let world = ended_by_a_leak(RELEASE_0_4);
+    let mut operation = (*world.state.operations[&world.operation(2)]).clone();
+    for step in &mut operation.steps {
+        step.proof = vec!["reworded".to_owned()];
+    }
+    assert!(is_leaked(&operation));
+}
+
+#[test]
+fn a_leak_that_release_0_3_recorded_is_recognised_after_the_upgrade() {
+    let mut world = ended_by_a_leak(RELEASE_0_3);
+    world.state.cluster.version = RELEASE_0_4;
+    let steps = &world.state.operations[&world.operation(2)].steps;
+    let drain = steps.iter().find(|step| step.goal == Goal::DrainClients).unwrap();
+    assert_eq!(drain.timeout_ms, GRACE_MS);
+    assert_eq!(drain.proof, ["clients: leaked, nobody is waited for"]);
+    assert!(orders_for(&world.state, &name("vn-1"))[0].leaked);
 }

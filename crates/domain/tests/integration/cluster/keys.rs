@@ -238,25 +238,25 @@ fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
 #[test]
 fn every_secret_field_is_listed() {
     let known = [
-        ("audit/record.rs", 1),   // Under a tenant's audit key, and never in State.
-        ("backup/deleted.rs", 3), // A command.
-        ("backup/store.rs", 1),   // visit_others
-        ("ca.rs", 5),             // visit_others, and commands
-        ("cdc/ended.rs", 1),      // visit_others
-        ("cdc/mod.rs", 1),        // visit_others
-        ("checkpoint.rs", 1),     // visit_others
-        ("credential/mod.rs", 3), // The tenant's row, and visit_others
-        ("keys/rewrap.rs", 1),    // A command.
-        ("mask/mod.rs", 2),       // visit_others, and a command
-        ("restore/merge.rs", 1),  // An argument.
-        ("restore/mod.rs", 1),    // An argument.
-        ("state/mod.rs", 2),      // visit_others
-        ("tenant/mod.rs", 4),     // The tenant's row, and a command
-        ("webhook/mod.rs", 4),    // visit_others
-        ("webhook/update.rs", 5), // visit_others, and a command
+        ("audit/record.rs", 1),          // Under a tenant's audit key, and never in State.
+        ("backup/deleted/mod.rs", 3),    // A command.
+        ("backup/store/mod.rs", 1),      // visit_others
+        ("cluster/ca.rs", 5),            // visit_others, and commands
+        ("stream/cdc/last_event.rs", 1), // visit_others
+        ("stream/cdc/mod.rs", 1),        // visit_others
+        ("audit/checkpoint.rs", 1),      // visit_others
+        ("tenant/credential/mod.rs", 3), // The tenant's row, and visit_others
+        ("cluster/keys/rewrap.rs", 1),   // A command.
+        ("backup/mask/mod.rs", 2),       // visit_others, and a command
+        ("cluster/registry_restore/merge.rs", 1), // An argument.
+        ("cluster/registry_restore/mod.rs", 1), // An argument.
+        ("machine/state/mod.rs", 2),     // visit_others
+        ("tenant/mod.rs", 4),            // The tenant's row, and a command
+        ("stream/webhook/mod.rs", 4),    // visit_others
+        ("stream/webhook/update.rs", 5), // visit_others, and a command
         // visit_others, and a command
-        ("identity/provider_session.rs", 2),
-        ("command/bootstrap.rs", 3), // A command.
+        ("access/identity/provider_session.rs", 2),
+        ("cluster/bootstrap.rs", 3), // A command.
     ];
     let root = std::path::Path::new("src");
     let (mut paths, mut found) = (vec![root.to_owned()], BTreeSet::new());

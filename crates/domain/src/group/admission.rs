@@ -23,11 +23,11 @@ pub struct TenantAdmission<'a> {
     pub allowlist: &'a [Cidr],
     /// Its services may not connect.
     pub blocked: bool,
-    /// A step is changing its allowlist, and may yet refuse to.
+    /// A step is changing its allowlist, and may still reject the change.
     pub changing: bool,
 }
 
-/// The tenants that have HBA rules on a group. An open step counts as done, so that this never undoes its work.
+/// The tenants that have HBA rules on a group. An open step counts as done, so that rendering never undoes its work.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
     let group = group.clone();
@@ -71,7 +71,7 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
     let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
     let has_rules = match operation.kind {
         Kind::Onboard | Kind::Recover => {
-            // A template's operation also removes it.
+            // An operation that builds a template removes the rules again.
             matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
                 && matches!(step(Goal::CloseDoors), None | Some(StepState::Waiting))
         }
@@ -101,7 +101,7 @@ fn with_fence(hash: u64, group: &Group) -> u64 {
     hash << 2 | u64::from(group.fenced) << 1 | 1
 }
 
-/// Answers [`version`] without reading a group's tenants again until the admission of one of them has changed.
+/// Caches [`version`], so that a group's tenants are read again only after the admission of one has changed.
 #[derive(Default)]
 pub struct VersionCache {
     tenants: OrdMap<TenantId, Arc<Tenant>>,
@@ -110,7 +110,7 @@ pub struct VersionCache {
 }
 
 impl VersionCache {
-    /// The version in this State, which may be older than the one before.
+    /// The group's version in `state`, which may be older than the State of the previous call.
     pub fn version(&mut self, state: &State, group: &Group) -> u64 {
         if !self.hashes.is_empty() {
             self.forget_changed(state);

@@ -1,4 +1,4 @@
-//! Keeps new tenants off a group. Those that it has are served as before.
+//! Keeps new tenants off a group. Its existing tenants are served as before.
 
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};

@@ -13,7 +13,7 @@ use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// What the resources of its audit records begin with.
+/// The prefix of this module's resource names in audit records.
 pub const RESOURCE_PREFIX: &str = "encryption/";
 
 /// Requirements and attestations.
@@ -21,7 +21,7 @@ pub const RESOURCE_PREFIX: &str = "encryption/";
 #[serde(deny_unknown_fields)]
 pub struct Encryption {
     pub regions: OrdSet<Name>,
-    /// A deleted tenant stays in it, because its backups can still be restored.
+    /// The tenants that require encryption. A deleted tenant stays, because its backups can still be restored.
     pub tenants: OrdSet<TenantId>,
     /// By member.
     pub attestations: OrdMap<Name, Attestation>,
@@ -56,12 +56,12 @@ pub struct Folder {
     pub detail: String,
 }
 
-/// Whether data is encrypted on disk. The worst is first.
+/// Whether data is encrypted on disk, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Status {
     NotEncrypted,
     NotChecked,
-    /// Only of a member, never of a folder.
+    /// Applies only to a member, never to a folder.
     Attested,
     Encrypted,
 }
@@ -70,9 +70,9 @@ pub enum Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
-    /// Without evidence it withdraws the attestation.
+    /// Attests that a member is encrypted. `evidence: None` withdraws the attestation.
     Attest { member: Name, evidence: Option<String> },
-    /// With `force` also while data is on members that are not encrypted.
+    /// Sets or lifts a requirement. `force` sets it even while the data is on unencrypted members.
     Require { subject: Subject, required: bool, force: bool },
 }
 
@@ -85,14 +85,14 @@ pub enum Subject {
 }
 
 impl Encryption {
-    /// Whether it is left out of State.
+    /// Whether nothing is set, in which case State omits this field.
     pub fn is_empty(&self) -> bool {
         *self == Encryption::default()
     }
 }
 
 impl Status {
-    /// The words that operators read.
+    /// The status as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Status::NotEncrypted => "not encrypted",
@@ -131,7 +131,7 @@ impl Order {
     }
 }
 
-/// That of a member's worst folder, unless it is attested.
+/// A member's status: that of its worst folder, unless the member is attested.
 pub fn status(state: &State, member: &Member) -> Status {
     // The folders of an external group's agent say nothing about the provider's disks.
     let report = member.facts.encryption.as_ref();
@@ -144,12 +144,12 @@ pub fn status(state: &State, member: &Member) -> Status {
     }
 }
 
-/// Whether a tenant requires it, itself or by its home region.
+/// Whether a tenant requires encryption, directly or through its home region.
 pub fn is_required_by(state: &State, tenant: &Tenant) -> bool {
     state.encryption.tenants.contains(&tenant.id) || is_required_at_home(state, &tenant.regions)
 }
 
-/// Whether the first of a tenant's regions requires it.
+/// Whether the first of a tenant's regions requires encryption.
 pub(crate) fn is_required_at_home(state: &State, regions: &[Name]) -> bool {
     regions.first().is_some_and(|home| state.encryption.regions.contains(home))
 }
@@ -219,8 +219,8 @@ pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     };
 }
 
-/// Lets in the new standbys that are encrypted or need not be. They are never held back again: cutting off a standby
-/// that has the data protects nothing.
+/// Admits the new standbys that are encrypted or need not be. They are never held back again, because cutting off a
+/// standby that already has the data protects nothing.
 pub(crate) fn admit_standbys(state: &mut State) {
     for name in state.encryption.unproven.clone() {
         let must_wait = state.group_of_agent(&name).is_some_and(|group| {
@@ -285,7 +285,7 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
         }
     };
     if required && !force {
-        // With only this requirement, so that another one's violation does not refuse it.
+        // Check this requirement alone, so that a violation of another one does not cause a refusal.
         let mut alone = next.clone();
         (alone.encryption.regions, alone.encryption.tenants) = match subject {
             Subject::Region(region) => (OrdSet::unit(region), OrdSet::new()),

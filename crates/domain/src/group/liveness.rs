@@ -8,7 +8,7 @@ use crate::machine::operation::{Operation, Progress, StepAssignee};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The leader's soft memory of heartbeats. Never in the log; gone with the leader.
+/// Agents' last heartbeats. They are kept only in the leader's memory, so a new leader starts without any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentLiveness {
     pub agents: BTreeMap<Name, HeartbeatSample>,
@@ -20,20 +20,20 @@ pub struct HeartbeatSample {
     pub seen: Stamp,
     pub lag_bytes: u64,
     pub connections: u32,
-    /// When its isolation audit last came to the end of a round.
+    /// When the agent last completed a round of isolation checks.
     pub audited: Option<Stamp>,
-    /// Its long steps.
+    /// The progress of its long-running steps.
     pub progress: Vec<Progress>,
 }
 
 impl AgentLiveness {
-    /// Whether an agent was heard lately.
+    /// Whether an agent has sent a heartbeat recently.
     pub fn hears(&self, agent: &Name, now: Stamp) -> bool {
         let heartbeat = self.agents.get(agent);
         heartbeat.is_some_and(|s| now.millis_since(s.seen) <= AGENT_SILENT_MS)
     }
 
-    /// Whether the agent was heard lately that a tenant's orders go to.
+    /// Whether the agent that runs a tenant's steps has sent a heartbeat recently.
     pub fn answers_for(&self, state: &State, tenant: &TenantId, now: Stamp) -> bool {
         let tenant = state.tenants.get(tenant);
         let group = tenant.and_then(|tenant| state.groups.get(&tenant.placement.group));
@@ -45,7 +45,7 @@ impl AgentLiveness {
         state.has_primary(&group.name) && self.hears(&group.primary, now)
     }
 
-    /// What the agent of an operation's open step last reported of that attempt.
+    /// The last reported progress of an operation's current attempt.
     pub fn progress_of(&self, operation: &Operation) -> Option<&Progress> {
         let StepAssignee::Agent(agent) = &operation.open_step()?.0.addressee else {
             return None;
@@ -54,5 +54,5 @@ impl AgentLiveness {
     }
 }
 
-/// Silence after which an agent is said to be silent.
+/// How long an agent may go without a heartbeat before it counts as silent.
 pub const AGENT_SILENT_MS: u64 = 5_000;

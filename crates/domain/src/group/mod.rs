@@ -50,16 +50,16 @@ pub struct Group {
     pub region: Name,
     pub class: Class,
     pub epoch: Epoch,
-    /// No answer may name it as a place to write.
+    /// A fenced group is never returned to clients as a place to write.
     pub fenced: bool,
     pub primary: Name,
     pub members: Vec<Member>,
-    /// Databases it may hold at the most.
+    /// The most databases that it may hold.
     pub capacity: u32,
     pub modified: Revision,
 }
 
-/// One instance with its agent; both carry the same name.
+/// One PostgreSQL instance and its agent, which share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
@@ -74,7 +74,7 @@ pub struct Member {
     pub priority: Option<u8>,
 }
 
-/// What its agent last said.
+/// A member's status, as its agent last reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberStatus {
     Joining,
@@ -82,16 +82,16 @@ pub enum MemberStatus {
     Down,
 }
 
-/// What seldom changes about an instance. A difference is a transition and becomes a command.
+/// The rarely changing properties of an instance. Each change is committed to the log as a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Facts {
-    /// Shared with each answer and each event that leads here.
+    /// Shared with every resolution and event that names this instance.
     pub endpoints: Arc<[Endpoint]>,
     pub postgres_version: String,
     pub postgres_up: bool,
     pub system_identifier: String,
-    /// Schema channels whose folders there are not as their lists say, and what is wrong. Left out while there is none.
+    /// Schema channels whose folders on this member are invalid, and what is wrong. Not serialized while empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unusable_channels: BTreeMap<Name, String>,
     /// `None` for an agent that cannot fetch pushed schemas and does not list its folders.
@@ -143,15 +143,15 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Whether it is of this network. The empty name is the default one.
+    /// Whether the endpoint is in this network. An empty name means the default network.
     pub fn is_in(&self, network: &str) -> bool {
         self.network == if network.is_empty() { "default" } else { network }
     }
 }
 
-/// Databases a new group may hold.
+/// The default capacity of a new group, in databases.
 pub const CAPACITY_DEFAULT: u32 = 2000;
-/// Most endpoints an instance may have.
+/// The most endpoints that an instance may have.
 pub const ENDPOINTS_MAX: usize = 16;
 
 impl Group {
@@ -280,7 +280,7 @@ pub fn enrol(
     }
 }
 
-/// What an agent says about its instance.
+/// An agent's report about its instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportMember {
@@ -288,7 +288,7 @@ pub struct ReportMember {
     pub facts: Facts,
 }
 
-/// Writes down a transition; saying the same again changes nothing.
+/// Stores a member's status and facts. Repeating a report changes nothing.
 pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Change, Refusal> {
     if order.facts.endpoints.len() > ENDPOINTS_MAX {
         return Err(Refusal::field("endpoints", format!("at most {ENDPOINTS_MAX} are allowed")));
@@ -312,7 +312,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Chang
     Ok(change)
 }
 
-/// Fences a group: the epoch grows first, so that no older order can win.
+/// Fences a group. Its epoch is raised, so that agents reject older orders.
 pub fn fence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     edit(state, name, |group| {
         if group.fenced {

@@ -9,18 +9,18 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The longest limit.
+/// The largest allowed `limit_ms`.
 pub const LIMIT_MS_MAX: u64 = 30 * 86_400_000;
-/// The services that one site may have.
+/// The most services that one site may have.
 pub const SERVICES_MAX: usize = 100;
 
 /// What keeps working without the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Site {
-    /// For how long.
+    /// How long the site keeps working without the registry.
     pub limit_ms: u64,
-    /// They may save the addresses and passwords of the group's tenants that are in their scope.
+    /// The services at the site. They may save the addresses and passwords of the group's tenants in their scope.
     pub services: BTreeSet<Name>,
 }
 
@@ -34,7 +34,7 @@ pub struct Set {
 }
 
 impl Set {
-    /// For its audit record.
+    /// Describes the change for its audit record.
     pub(crate) fn summary(&self) -> String {
         let Some(site) = &self.site else {
             return "off".to_owned();
@@ -72,7 +72,7 @@ pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
     Ok(change)
 }
 
-/// The groups at whose site an agent or a service is, each with its limit in milliseconds.
+/// The groups whose site includes this agent or service, each with its limit in milliseconds.
 pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> {
     let is_at = |group: &Name, site: &Site| {
         let mut members = state.groups.get(group).into_iter().flat_map(|g| &g.members);
@@ -83,8 +83,8 @@ pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> 
     sites.map(|(group, site)| (group, site.limit_ms)).collect()
 }
 
-/// How much longer than usual a principal's certificates last. They are renewed at half their lifetime, and the link may
-/// fail just before that, so it is twice the limit.
+/// How much longer than usual a principal's certificates last: twice the limit. Certificates are renewed at half their
+/// lifetime, and the link may fail just before a renewal.
 pub fn extra_lifetime_ms(state: &State, principal: &str) -> u64 {
     let limits = limits_of(state, principal).into_iter();
     2 * limits.map(|(_, limit_ms)| limit_ms).max().unwrap_or(0)

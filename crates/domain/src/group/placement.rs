@@ -13,9 +13,9 @@ use crate::schema;
 use crate::tenant::{Class, Create, Tenant};
 use crate::values::Name;
 
-/// Chooses where a new database goes: in its home region, ready, not silent, unfenced, with room, with no member in a region
-/// that the tenant does not allow, with an agent that can apply its schema and its locale, in the zone that it asks for. Groups
-/// that span zones come first, then the emptiest.
+/// Chooses the group for a new database. The group must be in the home region and the requested zone, be ready and
+/// unfenced, send heartbeats, and have capacity. Its members must all be in regions that the tenant allows, and its agent
+/// must support the schema and the locale. Groups that span zones come first, then the emptiest.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
@@ -169,7 +169,7 @@ enum SchemaGap<'a> {
     /// The channel is pushed, and the agent's release cannot fetch it.
     CannotFetch,
     UnusableFolder(&'a str),
-    /// Its folder ends at this version.
+    /// The agent's schema folder has versions only up to this one.
     OldFolder(u32),
     NoFolder,
 }
@@ -230,16 +230,16 @@ pub enum PlacementObstacle {
     Cordoned,
     /// The agent of its primary sends no heartbeats, so its last status may be wrong.
     Silent,
-    /// Its primary has not said that its PostgreSQL answers, or has said that it does not.
+    /// Its primary has not reported that PostgreSQL is up, or has reported that it is down.
     NotReady(MemberStatus),
-    /// It holds what it may hold.
+    /// It is at its capacity.
     Full(u32),
     Short(crate::group::usage::shortage::Shortage),
-    /// A tenant has it for itself.
+    /// It is dedicated to another tenant.
     Dedicated,
-    /// Somebody is there, and the tenant wants to be alone.
+    /// The tenant needs a dedicated group, and this one has tenants.
     NotEmpty,
-    /// A lost group's server is about to replace its own.
+    /// Its server is about to be replaced by the restored server of a lost group.
     Reserved,
 }
 
@@ -265,7 +265,7 @@ impl fmt::Display for PlacementObstacle {
     }
 }
 
-/// Each group of a region with what keeps a new database out of it, by name; those that would take it are left out.
+/// The groups of a region that cannot take a new database, sorted by name, each with the reason.
 pub fn obstacles<'a>(
     state: &'a State,
     region: &'a Name,

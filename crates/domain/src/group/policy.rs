@@ -20,10 +20,10 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
-/// The thresholds for slow statements. Sampling would miss most statements that are shorter.
+/// The allowed thresholds for slow statements. Sampling would miss most statements below the minimum.
 pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
-/// When PostgreSQL may be restarted without a person.
+/// When PostgreSQL may be restarted automatically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
@@ -99,9 +99,9 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
     };
     for edit in order.edits {
         let feature = match edit {
-            // It also orders spare agents.
+            // Priorities also apply to an external group's spare agents.
             Edit::Priority { .. } => None,
-            // The agent samples them, which needs no setting of PostgreSQL.
+            // The agent finds slow statements by sampling, which needs no PostgreSQL setting.
             Edit::SlowStatements(_) => None,
             Edit::Zone { .. } => Some(Feature::Failover),
             Edit::AutomaticRestarts(_) | Edit::Window(_) => Some(Feature::Settings),
@@ -138,7 +138,7 @@ impl State {
 }
 
 impl Group {
-    /// Higher is promoted first.
+    /// A member's failover priority. The highest is promoted first.
     pub fn priority_of(&self, name: &Name) -> u8 {
         let member = self.members.iter().find(|member| member.name == *name);
         member.and_then(|member| member.priority).unwrap_or(PRIORITY_DEFAULT)
@@ -158,8 +158,8 @@ impl Group {
         zones.len() > 1
     }
 
-    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if it has any.
-    /// A commit that only the others had would block a failover, or be lost with the zone.
+    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if there are any.
+    /// A commit that reached only the excluded standbys would block a failover, or be lost with the zone.
     pub(crate) fn keep_preferred_standbys(&self, primary: &Name, standbys: &mut BTreeSet<Name>) {
         let mut prefer = |is_preferred: &dyn Fn(&Name) -> bool| {
             if standbys.iter().any(is_preferred) {

@@ -14,7 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// Announced by an agent that confirms. Any other primary is named at once.
+/// The capability that an agent reports if it confirms admission. Without it, clients are sent to a primary at once.
 pub const CAPABILITY: &str = "confirm_admission";
 
 /// What a group's primary has yet to confirm, each with the revision that asked for it.
@@ -36,7 +36,7 @@ pub struct Confirm {
 }
 
 impl Opening {
-    /// What the primary must confirm for all tenants to resolve.
+    /// The revision that the primary must confirm for all tenants to resolve.
     pub fn newest(&self) -> Option<Revision> {
         self.revisions().max()
     }
@@ -51,7 +51,7 @@ impl Opening {
     }
 }
 
-/// What is awaited from a group's primary.
+/// The confirmations that a group's primary still owes.
 pub fn of<'a>(state: &'a State, group: &Group) -> Option<&'a Opening> {
     state.openings.get(&group.name).filter(|_| confirms(state, group))
 }

@@ -18,7 +18,7 @@ use crate::values::Name;
 pub const ROUND_MS: u64 = 250;
 pub(crate) const RESOURCE: &str = "members";
 const SILENT_ROUNDS: u64 = AGENT_SILENT_MS / ROUND_MS;
-/// Names in each list of one report; the others come with the next.
+/// The most names in each list of one report. The rest go into the next report.
 const NAMES_MAX: usize = 100;
 
 /// The leader's command when silences begin or end.
@@ -31,8 +31,8 @@ pub struct Report {
 
 /// Finds silent members during one leader's term.
 ///
-/// It counts rounds, not time. So a leader that is new, that was frozen or whose clock jumped does not take every member
-/// for silent, and a starved one waits longer.
+/// It counts rounds, not time. So a leader that is new, was frozen or had a clock jump does not mark every member as
+/// silent, and an overloaded leader waits longer.
 #[derive(Debug, Default)]
 pub struct Detector {
     /// Each member's last heartbeat, and the rounds since it arrived.
@@ -40,7 +40,7 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// The silences that State does not have yet, or still has.
+    /// Returns a report of the silences that have begun or ended and are not yet recorded in State.
     pub fn round(&mut self, state: &State, liveness: &AgentLiveness) -> Option<Report> {
         let before = std::mem::take(&mut self.quiet);
         let members = state.groups.values().flat_map(|group| &group.members);
@@ -69,8 +69,8 @@ fn first<'a>(names: impl Iterator<Item = &'a Name>) -> Vec<Name> {
 
 /// Whether what a member last reported can be shown as current.
 ///
-/// The age of its heartbeat decides only where a silence cannot be committed: without a leader, or before cluster
-/// version 11. Otherwise a member that is shown as silent is one that placement avoids.
+/// This normally follows State, so that displays and placement agree. The heartbeat's age is used instead only when a
+/// silence cannot be committed: without a leader, or before cluster version 11.
 pub fn is_current(state: &State, liveness: &AgentLiveness, member: &Name, now: Stamp) -> bool {
     let heartbeat = liveness.agents.get(member);
     !state.is_silent(member)

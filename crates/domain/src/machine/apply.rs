@@ -22,7 +22,7 @@ use crate::machine::request::SavedResult;
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::tenant::resolve::{self, Resolution};
 
-/// Operations that the audit log names of one change, besides its own.
+/// The most other operations that one change's audit record names.
 const BESIDE_MAX: usize = 16;
 
 /// What an entry did.
@@ -32,14 +32,14 @@ pub struct Applied {
     /// The state's revision after it; unchanged when nothing happened.
     pub revision: Revision,
     pub outcome: Result<Answer, Refusal>,
-    /// Shared by all who keep them: the archive, and the window that watchers read.
+    /// Shared between the archive and the buffer that watchers read.
     pub events: Arc<[Event]>,
     pub record: Option<Arc<Record>>,
     /// Ended operations that left State for the archive.
     pub retired: Vec<Operation>,
 }
 
-/// Applies one committed entry. A refusal leaves the state as it was, but for the memory of having answered.
+/// Applies one committed entry. A refusal changes nothing but the clock and the table of saved results.
 pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     let at = entry.stamp.max(state.clock);
     state.clock = at;
@@ -68,7 +68,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
         Ok((_, _, given)) => answer(state.revision, Ok(given)),
         Err(refusal) => answer(state.revision, Err(refusal)),
     };
-    // A queue that is full now is not full for a day.
+    // Results are saved for a day. A full queue is temporary, so that refusal is not saved.
     let passes = matches!(applied.outcome, Err(Refusal::QueueFull { .. }));
     if let Some(key) = entry.request.as_ref().filter(|_| !passes) {
         let remembered = SavedResult {
@@ -81,7 +81,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     applied
 }
 
-/// What was true when policy said yes must still be true: rights and policy may have changed on the way.
+/// Checks that the actor's rights and the policies have not changed since the command was authorized.
 fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     if entry.request.is_some() {
         state.requests.check_capacity(entry.actor.name())?;
@@ -115,15 +115,16 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     }
 }
 
-/// A new policy must not refuse the reports of agents or a failover. The first revision has no policies.
+/// Whether a change of policies invalidates this actor's pending commands. It must not block agents' reports or a
+/// failover. At the first policy revision there are no policies, and every actor is checked.
 fn depends_on_policies(state: &State, actor: &Actor) -> bool {
     let role = state.principals.get(actor.name()).map(|known| known.role);
     state.policy_rev <= 1 || role.is_some_and(|role| !matches!(role, Role::Node | Role::Agent))
 }
 
-/// Changes the state, or leaves it as it was. What checks everything before it changes anything does so in place; for
-/// all else a copy is changed and takes the state's place. A copy is cheap and its price comes after: whatever part of
-/// it is touched must be copied then, and after an entry that went in place most of it has been already.
+/// Applies a command atomically. A command that checks everything before it changes anything runs in place. Any other
+/// runs on a clone, which replaces the state on success. Cloning is cheap, but every part that is modified afterwards must
+/// then be copied; running in place avoids most of that.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
@@ -141,7 +142,7 @@ fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, C
     Ok((before, change, given))
 }
 
-/// What a command changes, of the frequent ones that touch nothing before they have checked all.
+/// The change that a command will make, if it is a frequent command that checks everything first and can run in place.
 fn checks_first(command: &Command) -> Option<Change> {
     match command {
         Command::UpdateTenant(order) => Some(Change::tenant(&order.tenant)),
@@ -152,10 +153,10 @@ fn checks_first(command: &Command) -> Option<Change> {
 /// What a change is compared with afterwards.
 struct Baseline {
     object: Hash,
-    /// The tenants that the change may show in, as they resolved.
+    /// The tenants that the change may affect, with their resolutions before it.
     resolved: Vec<(TenantId, Option<Resolution>)>,
     has_new_nodes: bool,
-    /// Other operations may have changed with it: some waited for their turn, or one gave its tenant up to the next.
+    /// The change may have affected other operations: some were queued, or one passed its tenant to the next.
     touches_others: bool,
 }
 
@@ -177,7 +178,7 @@ impl Baseline {
     }
 }
 
-/// Whether another operation has the tenant now than had it before.
+/// Whether the change passed the tenant to another operation.
 fn passes_on(state: &State, next: &State, change: &Change) -> bool {
     let Some(id) = &change.tenant else {
         return false;
@@ -280,7 +281,7 @@ fn salted(salt: &[u8; 16], object: Hash) -> Hash {
     digest::of_bytes(&[salt, &object])
 }
 
-/// Ended operations beyond the limit leave, oldest first.
+/// Removes the ended operations that exceed the limit, oldest first.
 fn retire(state: &mut State) -> Vec<Operation> {
     let mut retired = Vec::new();
     while state.ended.len() > ENDED_MAX {
@@ -311,10 +312,10 @@ fn events(
         }
     }
     events.extend(change.operation.clone().map(Event::Operation));
-    // While log time stands still, one that has just ended may be the oldest, and has left for the archive.
+    // If many operations end at the same log time, one that has just ended may already have been archived.
     for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
-        // Nobody is sent to it any more, whoever's change that came with.
+        // A tenant whose offboarding began stops resolving, even if another tenant's change started it.
         let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
         let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));
@@ -337,7 +338,7 @@ fn events(
     events
 }
 
-/// Operations whose turn came with the change, or never will.
+/// The other operations that the change started or ended.
 fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
     if !before.touches_others {
         return Vec::new();
@@ -349,7 +350,7 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
     now.filter(|operation| Some(&operation.id) != change.operation.as_ref()).cloned().collect()
 }
 
-/// What came with a change besides, as the audit log tells it.
+/// Describes those other operations for the audit record.
 fn beside(turned: &[Arc<Operation>]) -> String {
     let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
         operation::Status::Undone => format!("; {} not possible", operation.id),

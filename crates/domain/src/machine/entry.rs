@@ -11,39 +11,39 @@ use crate::machine::request;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Layout of the entry.
+    /// The entry's format version.
     pub format: u16,
     /// The leader's time.
     pub stamp: Stamp,
     pub actor: Actor,
-    /// The actor's rights when policy said yes; checked again at apply.
+    /// The revision of the actor's rights when the command was authorized. `apply` checks it again.
     pub principal_rev: u64,
-    /// The policy that said yes; checked again at apply.
+    /// The revision of the policies when the command was authorized. `apply` checks it again.
     pub policy_rev: u64,
     pub request: Option<request::Key>,
     pub seed: Seed,
     pub command: Command,
 }
 
-/// The layout that is written today.
+/// The current version of the entry format.
 pub const FORMAT: u16 = 1;
 
-/// Who asked.
+/// Who proposed a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Actor {
-    /// The first node, before there is anybody.
+    /// The first node, before any principal exists.
     Founder,
-    /// The leader's own loops.
+    /// The leader's controllers.
     Pilot,
-    /// Somebody without a certificate, showing a join token.
+    /// A caller without a certificate that presents a join token.
     Joiner,
     /// A principal, by its SPIFFE id.
     Principal(String),
 }
 
 impl Actor {
-    /// As audit records name it.
+    /// The actor's name in audit records.
     pub fn name(&self) -> &str {
         match self {
             Actor::Founder => "founder",

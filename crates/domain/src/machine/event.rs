@@ -10,13 +10,13 @@ use crate::values::Name;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Event {
-    /// A tenant resolves like this now.
+    /// A tenant's new resolution.
     Resolves(Box<Resolution>),
     /// A tenant does not resolve any more.
     Gone(TenantId),
     Operation(OperationId),
     Group(Name),
-    /// Rights changed: open streams are checked again.
+    /// A principal's rights changed, so open streams are authorized again.
     Access(String),
     Node,
 }

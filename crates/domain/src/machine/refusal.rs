@@ -9,20 +9,20 @@ use crate::cluster::version::Versions;
 use crate::ids::{FindingId, OperationId, RolloutId, TenantId};
 use crate::values::{Claim, Name};
 
-/// Why a command was turned away.
+/// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(deny_unknown_fields)]
 pub enum Refusal {
-    /// The same request id came with another request.
+    /// The request id was already used for a different request.
     #[error("request_id was used for another request; take a new one")]
     RequestIdReused,
-    /// The table of remembered requests is full for this caller, or in all.
+    /// The table of saved results is full, for this caller or for the cluster.
     #[error("too many request ids are stored; retry later")]
     TooManyRequestsRemembered,
-    /// A field that cannot be.
+    /// A field is invalid.
     #[error("{field}: {why}")]
     BadField {
-        /// Which one.
+        /// The field's name.
         field: String,
         /// What is wrong and what would be right.
         why: String,
@@ -30,12 +30,12 @@ pub enum Refusal {
     /// No such tenant.
     #[error("no tenant {0}")]
     TenantNotFound(String),
-    /// It exists and is in another state.
+    /// The object's state does not allow the command.
     #[error("tenant {tenant} is {state}; {next}")]
     WrongState {
-        /// Which tenant, or what else.
+        /// The tenant or other object.
         tenant: String,
-        /// What it is now.
+        /// Its current state.
         state: String,
         /// What to do.
         next: String,
@@ -46,10 +46,10 @@ pub enum Refusal {
     /// No such region.
     #[error("no region {0}; `reeve group ls` shows the regions")]
     RegionUnknown(Name),
-    /// Nowhere to put it.
+    /// No group can take the tenant.
     #[error("no group in region {region} has room for a {class} tenant; add an agent there")]
     NoCapacity {
-        /// Where it was to go.
+        /// The requested region.
         region: Name,
         /// shared or dedicated.
         class: String,
@@ -66,45 +66,44 @@ pub enum Refusal {
     /// Another operation holds the tenant.
     #[error("operation {operation} holds tenant {tenant}; wait for it or cancel it")]
     OperationInProgress {
-        /// Who is held.
         tenant: TenantId,
-        /// By what.
+        /// The operation that holds it.
         operation: OperationId,
     },
-    /// It is over.
+    /// The operation has already ended.
     #[error("operation {0} has ended")]
     OperationEnded(OperationId),
-    /// Changed since it was read.
+    /// The object has changed since the caller read it.
     #[error("it changed since you read it (etag is {0} now); read it again")]
     EtagMismatch(String),
-    /// The typed name is not the tenant's.
+    /// The typed confirmation does not match the tenant's slug.
     #[error("confirm must repeat the slug {0}")]
     ConfirmationMissing(String),
-    /// There is one already.
+    /// The object already exists.
     #[error("{0} exists already")]
     AlreadyExists(String),
     /// No such token, or a wrong secret.
     #[error("the join token is not valid; ask for a new one")]
     TokenInvalid,
-    /// Too late.
+    /// The token has expired.
     #[error("the join token has expired; ask for a new one")]
     TokenExpired,
-    /// Somebody was faster.
+    /// The token has already been used.
     #[error("the join token has been used; ask for a new one, and find out who used it")]
     TokenUsed,
-    /// The caller is nobody here.
+    /// The caller is not a known principal.
     #[error("{0} is not a principal of this cluster")]
     Unauthenticated(String),
-    /// The caller's rights ended or changed between asking and deciding.
+    /// The caller's rights were revoked or changed after the command was authorized.
     #[error("the rights of {0} have changed; sign in again")]
     PrincipalRevoked(String),
     /// No such principal.
     #[error("no principal {0}")]
     PrincipalNotFound(String),
-    /// Someone must be able to let others in.
+    /// The last admin cannot be revoked.
     #[error("{0} is the last admin; make another one first")]
     LastAdmin(String),
-    /// An older epoch, attempt or sequence than the one in force.
+    /// The epoch, attempt or sequence is older than the current one.
     #[error("{0}")]
     Fenced(String),
     /// The keys cannot be changed this way now.
@@ -113,7 +112,7 @@ pub enum Refusal {
     /// No such node.
     #[error("no node {0}")]
     NodeNotFound(u64),
-    /// No majority of the nodes has room for a change.
+    /// Too many nodes have full disks for a majority to store a change.
     #[error(
         "the disks of nodes {0} are full: changes are refused, but reads still work; free disk space there"
     )]
@@ -123,13 +122,13 @@ pub enum Refusal {
         "{command} needs cluster version {needs}, and this cluster is at {is}: upgrade all nodes first{behind}"
     )]
     ClusterVersionTooLow {
-        /// What was asked for.
+        /// The command's name.
         command: String,
-        /// The version that it came with.
+        /// The cluster version that the command needs.
         needs: u32,
         /// The version of this cluster.
         is: u32,
-        /// Who holds it back, when the node that answers knows.
+        /// The nodes that prevent raising the version, if the answering node knows them.
         behind: String,
     },
     /// A new node whose program cannot read this cluster's log.
@@ -138,25 +137,23 @@ pub enum Refusal {
          install the program that the other nodes run"
     )]
     ProgramVersionUnfit {
-        /// What it knows.
+        /// The cluster versions that the new node supports.
         known: Versions,
         /// The version of this cluster.
         is: u32,
     },
-    /// Something that an audit found stands between the tenant and its services.
+    /// An isolation finding prevents admitting the tenant's services.
     #[error(
         "tenant {tenant} is not isolated: {finding} ({what}); repair it, and retry when the next isolation check, \
          within a minute, has closed the finding"
     )]
     NotIsolated {
-        /// Whose wall is broken.
         tenant: TenantId,
-        /// What was found.
         finding: FindingId,
-        /// Its rule and subject.
+        /// The finding's rule and subject.
         what: String,
     },
-    /// Too many wait for their turn already.
+    /// Too many operations are queued.
     #[error("{max} operations of {of} are already queued; retry when some have finished")]
     QueueFull {
         /// A tenant, or the fleet.
@@ -164,7 +161,7 @@ pub enum Refusal {
         /// How many may wait.
         max: usize,
     },
-    /// The policy changed between asking and deciding.
+    /// The policies changed after the command was authorized.
     #[error("the policy has changed; retry the request")]
     PolicyChanged,
     /// No such policy.
@@ -176,7 +173,7 @@ pub enum Refusal {
     /// No such approval.
     #[error("no approval {0}; `reeve approval ls --all` lists them")]
     ApprovalNotFound(String),
-    /// The approval's state does not allow it.
+    /// The approval's state does not allow the command.
     #[error("{0}")]
     ApprovalState(String),
     /// A policy or a built-in safeguard forbids it.
@@ -191,12 +188,11 @@ pub enum Refusal {
     /// An agent has not announced a step that the operation needs.
     #[error("agent {agent} does not support the step {step}; upgrade agent {agent}")]
     AgentTooOld {
-        /// Which agent.
         agent: Name,
         /// The step's name.
         step: String,
     },
-    /// The CA is not in a state that allows it.
+    /// The CA's state does not allow the command.
     #[error("{0}")]
     CaState(String),
     /// No such change stream.
@@ -205,12 +201,11 @@ pub enum Refusal {
     /// No such rollout.
     #[error("no rollout {0}; `reeve rollout ls` lists them")]
     RolloutNotFound(String),
-    /// The rollout's state does not allow it.
+    /// The rollout's state does not allow the command.
     #[error("rollout {rollout} is {state}; {next}")]
     RolloutState {
-        /// Which rollout.
         rollout: RolloutId,
-        /// What it is now.
+        /// Its current state.
         state: String,
         /// What to do.
         next: String,
@@ -221,7 +216,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// A field that cannot be, with why.
+    /// Refuses an invalid field, with the reason.
     pub fn field(field: &str, why: impl ToString) -> Refusal {
         Refusal::BadField { field: field.to_owned(), why: why.to_string() }
     }

@@ -29,11 +29,11 @@ pub const SETTINGS_MAX: usize = 100;
 #[serde(deny_unknown_fields)]
 pub struct Config {
     pub settings: BTreeMap<String, Setting>,
-    /// Of the last change to `settings`.
+    /// The revision of the last change to `settings`.
     pub revision: Revision,
-    /// Of the last restart request; 0 if there was none.
+    /// The revision of the last restart request; 0 if there was none.
     pub restart_revision: Revision,
-    /// Who asked for that restart, for the history of the change of primary that it causes.
+    /// Who requested that restart. It is recorded in the history if the restart changes the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_requester: Option<Requester>,
     #[serde(default, skip_serializing_if = "Maintenance::is_default")]
@@ -48,7 +48,7 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Setting {
     pub value: String,
-    /// When it was set. An agent tries a rejected value again only when this changes.
+    /// The revision at which it was set. An agent retries a rejected value only when this changes.
     pub revision: Revision,
 }
 
@@ -65,8 +65,8 @@ pub struct Status {
     /// PostgreSQL runs from program files that have been replaced since it started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub programs_replaced: bool,
-    /// A primary with standbys waits for a restart that lowers a limit, such as `max_connections`. A standby cannot run with
-    /// less than its primary, so the primary restarts first, and stays the primary.
+    /// This primary has standbys, and its pending restart lowers a limit such as `max_connections`. A standby cannot run
+    /// with a lower limit than its primary, so the primary restarts first, without a switchover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lowers_limits: bool,
 }
@@ -77,7 +77,7 @@ impl Status {
         self.programs_replaced || self.lowers_limits
     }
 
-    /// Removes those fields.
+    /// Removes the fields that came with cluster version 10.
     pub fn remove_version_10_fields(&mut self) {
         (self.programs_replaced, self.lowers_limits) = (false, false);
     }
@@ -94,7 +94,7 @@ pub struct SettingStatus {
     pub message: String,
 }
 
-/// What became of a setting on one member.
+/// The state of a setting on one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingState {
     Applied,
@@ -164,10 +164,10 @@ fn is_rejected(group: &Group, name: &str) -> bool {
         .any(|setting| setting.state == SettingState::Rejected)
 }
 
-/// Asks every member to restart PostgreSQL once. An agent that is away does so when it is back.
+/// Asks every member to restart PostgreSQL once. An unreachable agent does so when it reconnects.
 pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
     features::require(state, name, Feature::Settings, "group")?;
-    // Such an agent would restart by surprise on the day that it is upgraded.
+    // An old agent would ignore the request now, and restart unexpectedly once it is upgraded.
     let mut members = state.group(name)?.members.iter();
     if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
         let agent = &old.name;
@@ -197,7 +197,7 @@ pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) 
     let next = next_due(state, group, seen, is_due)?;
     let primary = group.primary_member().filter(|primary| is_due(primary));
     match primary.and_then(|primary| primary.facts.config.as_ref()) {
-        // The order depends on what the primary makes of the newest settings.
+        // The restart order depends on the primary's report about the newest settings, so wait for it.
         Some(status) if status.revision < state.group_configs.get(&group.name)?.revision => None,
         Some(status) if status.lowers_limits => Some(&group.primary),
         _ => Some(next),
@@ -226,7 +226,7 @@ pub(super) fn next_due<'a>(
     let quorum = state.replication_of(group).wanted_quorum().standbys;
     let present = group.standbys().filter(|m| has_reported(m) || quorum.contains(&m.name));
     let (streaming, others): (Vec<&Member>, Vec<&Member>) = present.partition(streams);
-    // Restarting a standby that does not stream takes nothing away, and may be what it needs.
+    // Restarting a standby that does not stream costs no redundancy, and may repair it.
     let next = match others.is_empty() {
         true => streaming.into_iter().chain(group.primary_member()).find(is_due),
         false => others.into_iter().find(is_due),

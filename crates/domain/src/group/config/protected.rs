@@ -14,8 +14,8 @@ const ALLOWED: &str = "log_autovacuum_min_duration log_checkpoints log_lock_wait
     transaction_buffers pg_stat_statements.max pg_stat_statements.save pg_stat_statements.track \
     pg_stat_statements.track_planning hot_standby_feedback max_standby_streaming_delay max_standby_archive_delay";
 
-/// Why a setting is protected, and the names. A `*` stands for any text, which also covers names that later versions
-/// of PostgreSQL add. The first match gives the reason.
+/// Pairs of a reason and the names of the settings that are protected for it. A `*` matches any text, so it also covers
+/// names that later versions of PostgreSQL add. The first match gives the reason.
 const PROTECTED: [(&str, &str); 11] = [
     (
         "committed data must survive a crash",
@@ -85,14 +85,14 @@ pub fn setting_name(text: &str) -> Result<String, SettingError> {
     is_valid.then(|| text.to_ascii_lowercase()).ok_or(SettingError::Name)
 }
 
-/// Checks that an operator may give a setting this value. Whether the value is valid is for PostgreSQL to say.
+/// Checks that an operator may give a setting this value. PostgreSQL decides whether the value is valid.
 pub fn check_setting(name: &str, value: &str) -> Result<(), SettingError> {
     let name = setting_name(name)?;
     if value.len() > VALUE_BYTES_MAX || value.chars().any(char::is_control) {
         return Err(SettingError::Value(name));
     }
     match protection(&name, value) {
-        // Raises it in a group that an earlier release created.
+        // Allow raising `wal_level` in a group that an earlier release created.
         Some(_) if name == "wal_level" && value.eq_ignore_ascii_case("logical") => Ok(()),
         Some(reason) => Err(SettingError::Protected { name, reason }),
         None => Ok(()),

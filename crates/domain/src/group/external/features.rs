@@ -12,7 +12,7 @@ use crate::schema::Channel;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Something that every own group can do.
+/// A feature that every Reeve-managed group has, and that an external group may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
     Tenants,
@@ -45,7 +45,7 @@ pub enum Level {
     Works,
     Limited,
     Unavailable,
-    /// Reeve neither does nor checks it.
+    /// The provider is responsible for it. Reeve neither does nor checks it.
     Providers,
 }
 
@@ -64,7 +64,7 @@ pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
     Feature::ALL.map(|feature| feature.support(&has)).into()
 }
 
-/// The table of a group. It is empty for an own group, and lacks what depends on capabilities until they are measured.
+/// A group's feature table. It is empty for a Reeve-managed group. Rows that depend on capabilities appear once those are measured.
 pub fn of_group(state: &State, group: &Group) -> Vec<FeatureSupport> {
     let rows = Feature::ALL.into_iter();
     rows.filter_map(|feature| row(state, &group.name, feature)).collect()
@@ -87,7 +87,7 @@ pub fn require(state: &State, group: &Name, feature: Feature, field: &str) -> Re
     obstacle(state, group, feature).map_or(Ok(()), |why| Err(Refusal::field(field, why)))
 }
 
-/// The same for the group that a tenant is on, and the one that it is moving to.
+/// Like [`require`], for the group that a tenant is on and the one that it is moving to.
 pub(crate) fn require_for(
     state: &State,
     tenant: &Tenant,
@@ -108,7 +108,7 @@ pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + us
     needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
 }
 
-/// An agent that cannot reach its server has measured nothing. That must not read as a lack of rights.
+/// One feature's row. An agent that cannot reach its server has measured nothing, which must not look like missing rights.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
         return None;

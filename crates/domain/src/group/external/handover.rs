@@ -1,6 +1,6 @@
 //! Hands an external group from its acting agent to a spare agent.
 //!
-//! No lease is waited for: the new acting agent takes the group's lock on the server with its higher epoch, and that
+//! A handover waits for no lease. The new acting agent takes the group's lock on the server with a higher epoch, which
 //! stops the former one. Admission is stored in the server, so tenants keep resolving.
 
 use std::cmp::Reverse;
@@ -18,7 +18,7 @@ use crate::values::Name;
 /// How long a spare agent must have been able to act while the acting agent was not. When a server comes back, its
 /// agents notice at different times.
 pub const GRACE_MS: u64 = 5_000;
-/// The least time between two handovers from agents that could not use the server. Each makes clients replace their pools.
+/// The minimum time between two handovers caused by an unusable server. Each handover makes clients replace their pools.
 pub const REPEAT_MS: u64 = 30_000;
 
 /// The role in an agent's latest report.
@@ -29,7 +29,7 @@ pub struct ReportedRole {
     pub for_ms: u64,
 }
 
-/// Of the agents that report to the registry's leader.
+/// The roles of the agents that report to the registry's leader.
 pub type Roles = BTreeMap<Name, ReportedRole>;
 
 /// The handover that is due, if any.
@@ -75,7 +75,7 @@ pub fn obstacle(state: &State, group: &Group, spare: &Member, roles: &Roles) -> 
     })
 }
 
-/// The same, as far as State shows it.
+/// Like [`obstacle`], but using only State.
 pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<String> {
     let external = state.external_groups.get(&group.name)?;
     let acting_ca = external.member_cas.get(&group.primary);
@@ -195,7 +195,7 @@ fn hand_over(
         from: std::mem::replace(&mut group.primary, to.clone()),
         to: to.clone(),
         position: Lsn(0),
-        // `None` would mean that it was abandoned.
+        // `None` would mark the handover as abandoned.
         timeline: Some(0),
         began: at,
         ended: at,

@@ -29,13 +29,13 @@ const PEM_COLUMNS: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalServer {
-    /// Set only in a report that changes it. State holds it once for the group: see [`State::external_ca`].
+    /// The server's CA, sent only when it changes. State holds one copy per group: see [`State::external_ca`].
     pub server_ca_pem: String,
     /// The provider's reader endpoint in each network, while it works.
     pub readers: Vec<Endpoint>,
     pub capabilities: BTreeSet<String>,
     pub account: String,
-    /// Empty if it is not recognised.
+    /// The provider's name. Empty if it is not recognised.
     pub provider: String,
     /// Changes when the server restarts or fails over. Empty: not known.
     pub incarnation: String,
@@ -47,13 +47,13 @@ pub struct ExternalServer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalGroup {
-    /// Marks the cluster's objects on the server. A restore gives the cluster a new id, and leaves this one.
+    /// The id that marks this cluster's objects on the server. It stays the same when a restore gives the cluster a new id.
     pub cluster_id: String,
-    /// The last one that an acting agent reported while it could use the server.
+    /// The last system identifier that an acting agent reported while it could use the server.
     pub system_identifier: String,
-    /// Likewise.
+    /// The last incarnation that an acting agent reported while it could use the server.
     pub incarnation: String,
-    /// The acting agent's. `None` until it has reported one.
+    /// The CA that the acting agent trusts. `None` until it has reported one.
     pub ca: Option<Arc<ProviderCa>>,
     /// The hash of the CA that each agent trusts.
     pub member_cas: BTreeMap<Name, Hash>,
@@ -68,7 +68,7 @@ pub struct ExternalGroup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderCa {
-    /// Of the text.
+    /// The hash of the PEM text.
     pub sha256: Hash,
     pub pem: String,
 }
@@ -137,7 +137,7 @@ impl State {
     }
 }
 
-/// Refuses an agent of the other kind than its group. A group that does not exist yet has no kind.
+/// Refuses an external agent for a Reeve-managed group, and the reverse. A new group may be of either kind.
 pub fn check_kind(state: &State, group: &Name, is_external: bool) -> Result<(), Refusal> {
     if !state.groups.contains_key(group) || state.is_external(group) == is_external {
         return Ok(());
@@ -155,7 +155,7 @@ pub fn check_kind(state: &State, group: &Name, is_external: bool) -> Result<(), 
     Err(Refusal::field("external", why))
 }
 
-/// Refuses an agent of the other kind than its join token.
+/// Refuses an external agent with an ordinary join token, and the reverse.
 pub(crate) fn check_token(is_external_token: bool, is_external_agent: bool) -> Result<(), Refusal> {
     let why = match (is_external_token, is_external_agent) {
         (true, false) => {
@@ -264,7 +264,7 @@ impl ExternalGroup {
         !former.is_empty() && former != server.incarnation
     }
 
-    /// Returns whether it replaces another one.
+    /// Stores the CA, and returns whether it replaced a different one.
     fn set_ca(&mut self, ca: ProviderCa) -> bool {
         if self.ca.as_deref() == Some(&ca) {
             return false;
@@ -272,7 +272,7 @@ impl ExternalGroup {
         self.ca.replace(Arc::new(ca)).is_some()
     }
 
-    /// For an agent's record, which has no room for the CA.
+    /// A copy without the CA, which is too large for an agent's record.
     pub(crate) fn without_ca(&self) -> ExternalGroup {
         ExternalGroup { ca: None, ..self.clone() }
     }

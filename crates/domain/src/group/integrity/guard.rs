@@ -44,8 +44,8 @@ pub fn must_keep_data(state: &State, group: &Group, member: &Name) -> bool {
     leader.is_some_and(|leader| only_on(state, leader, member).next().is_some())
 }
 
-/// Refuses an operator's command that would give up a healthy copy for a damaged one, unless the loss is accepted.
-/// Returns whether it does so.
+/// Refuses an operator's command that would replace a healthy copy with a damaged one, unless the loss is accepted.
+/// Returns whether the command causes such a loss.
 pub fn review(
     state: &State,
     group: &Group,
@@ -86,7 +86,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
                 "{database} {IS_DAMAGED} on the primary {primary}, and {name} may have the only healthy copy"
             ))
         }
-        // A damaged primary is better than none.
+        // Check this only while the primary runs: a damaged primary is better than none.
         Action::Failover { target, accept_data_loss: false } if has_role(primary, Role::Primary) => {
             let candidates = standbys().filter(|name| target.as_ref().is_none_or(|target| target == *name));
             let faults = candidates.map(|name| Some((name, standby_fault(state, group, name)?)));
@@ -97,7 +97,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
     }
 }
 
-/// Refuses a switchover to a standby that has damage which the primary has not.
+/// Refuses a switchover to a standby with a damaged database that is healthy on the primary.
 pub fn check_target(state: &State, group: &Group, target: &Name) -> Result<(), Refusal> {
     match standby_fault(state, group, target).filter(|_| group.has_member(target)) {
         Some(database) => {

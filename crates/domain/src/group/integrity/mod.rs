@@ -19,16 +19,16 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// What an agent lists with its steps if it checks its databases for damage.
+/// The capability that an agent reports if it checks its databases for damage.
 pub const CAPABILITY: &str = "integrity";
 /// A database is named by its tenant's id. This name stands for all other data of a server: the shared catalogs, the
 /// templates, and replaced databases.
 pub const SERVER: &str = "server";
 /// The longest description of damage, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 200;
-/// What the resources of its audit records begin with. The member's name follows.
+/// The prefix of this module's resource names in audit records. The member's name follows.
 pub(crate) const RESOURCE_PREFIX: &str = "damage/";
-/// Newly damaged databases in one command; the others come with the next.
+/// The most newly damaged databases in one command. The rest go into the next one.
 const FOUND_MAX: usize = 100;
 
 /// One member's damaged databases.

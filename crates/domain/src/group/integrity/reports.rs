@@ -27,7 +27,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// Whether it found nothing, and began after this damage was found.
+    /// Whether this check clears the damage: it found nothing, and began after the damage was found.
     pub fn ends(&self, damage: &Damage) -> bool {
         self.damage.is_none() && self.checked > Some(damage.since)
     }
@@ -41,7 +41,7 @@ pub type Report = BTreeMap<String, Check>;
 pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
 
 impl Reports {
-    /// Also forgets the members that have stopped reporting.
+    /// Stores a report, and drops those of members that have stopped reporting.
     pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
         self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
         self.0.insert(member, (now, report));
@@ -54,7 +54,7 @@ impl Reports {
     }
 }
 
-/// The damage that State does not have yet, or still has.
+/// The commands that record new damage in State, and clear damage that has ended.
 ///
 /// Damage ends with a clean check that began after it was found, or when the database or the member leaves the group.
 pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<ReportDamage> {

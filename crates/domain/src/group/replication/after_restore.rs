@@ -1,7 +1,8 @@
 //! Finds a group's newest member after a restore of the registry, which may have forgotten failovers.
 //!
-//! The restore marks each group with [`Quorum::unknown`]. The mark goes when a running primary confirms its quorum, or when
-//! an election has ended. That needs every member: since the backup, any one of them may have written alone.
+//! The restore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its quorum,
+//! or when an election ends. Such an election needs every member, because any of them may have been the only one to
+//! receive a commit since the backup.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ impl Replication {
         epochs
     }
 
-    /// Every epoch before the current one.
+    /// The last epoch before the current one.
     pub(super) fn last_past_epoch(&self) -> Epoch {
         Epoch(self.epoch.0.saturating_sub(1))
     }
@@ -49,11 +50,11 @@ impl<'a> Planner<'a> {
         if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
             return None;
         }
-        // The restore raised only the group's epoch, and an election takes that.
+        // An election is already under way: the restore raised only the group's epoch, and only an election copies it.
         if !replication.has_primary() && replication.epoch == self.group.epoch {
             return None;
         }
-        // An election stops a primary that is alive, so it begins only when it can end.
+        // An election stops a primary that is alive, so start one only if it can succeed.
         let missing =
             self.missing(|name| self.seen.reports.get(name).is_some_and(|r| r.role != Role::Primary));
         if !missing.is_empty() {
@@ -97,9 +98,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The members that must be cloned again, and are not marked yet. One that is absent, or last followed another leader than
-    /// the candidate did, may have been promoted at the same position under the same timeline number. PostgreSQL would take
-    /// the two histories for one.
+    /// The members that must be cloned again and are not marked yet: those that are absent, or last followed a different
+    /// leader than the candidate did. Such a member may have been promoted at the same position with the same timeline
+    /// number, and PostgreSQL could not tell the two histories apart.
     pub(super) fn members_to_distrust(&self, candidate: &Name) -> BTreeSet<Name> {
         let replication = self.replication;
         let wal_epoch = |name: &Name| self.position(name).map(|position| position.wal_epoch);
@@ -117,7 +118,7 @@ impl<'a> Planner<'a> {
         self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
     }
 
-    /// Names the forgotten members first: they do not come back without a person.
+    /// The blocker for missing members. Forgotten members take precedence, because they need an operator to rejoin.
     fn waits_for(&self, missing: BTreeSet<Name>) -> Blocker {
         let forgotten: BTreeSet<Name> = self.replication.forgotten_members().cloned().collect();
         match forgotten.is_empty() {

@@ -18,7 +18,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The primary serves until its successor has caught up, so a switchover can begin while a segment is on its way.
+/// The most that a switchover's target may lag. Some lag is fine, since the primary serves until the target catches up.
 const SWITCHOVER_LAG_BYTES: u64 = 4 * CAUGHT_UP_BYTES;
 
 /// An operator's command for one group.
@@ -50,7 +50,7 @@ pub enum Action {
     SetDurability(Option<Durability>),
     RemoveMember(Name),
     Reinit(Name),
-    /// Ends the report of a member's diverged WAL, which ends at this position.
+    /// Stops reporting a member's diverged WAL that ends at this position.
     DismissWal {
         member: Name,
         end: Lsn,
@@ -126,7 +126,7 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
 }
 
 impl Replication {
-    /// The same, for a group outside State.
+    /// Like the function [`manage`], for a group that is not in State.
     pub fn manage(
         &mut self,
         group: &mut Group,

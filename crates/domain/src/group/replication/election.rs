@@ -13,7 +13,7 @@ use crate::values::Name;
 
 /// How long an election waits for a standby that is alive, before it takes a second choice.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
-/// The same after a command, which asked for a standby and not for the old primary again.
+/// The grace period after an operator's command. It is longer because the operator wants a standby, not the old primary.
 const REQUESTED_GRACE_MS: u64 = 20_000;
 /// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
         if !(self.is_fenced() || (self.is_lease_expired() && is_cut_off)) {
             return Err(Blocker::LeaseValid);
         }
-        // A quorum member whose WAL has diverged ends before the primary's first commit, so the longest WAL has them all.
+        // The longest WAL has every commit: a diverged quorum member's WAL ends before the primary's first commit.
         let candidates = self.positions().filter(|(name, _)| self.is_in_quorum(name));
         let best = candidates.max_by_key(|(name, position)| {
             (
@@ -148,8 +148,8 @@ impl<'a> Planner<'a> {
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// A candidate whose promotion was abandoned is as safe as when it was chosen, because no client has written since.
-    /// The other members may have no position to prove that with, having begun to copy from it.
+    /// The candidate of an abandoned promotion. It is as safe as when it was chosen, because no client has written since.
+    /// That may be impossible to prove again, because members that began to copy from it report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
@@ -171,8 +171,8 @@ impl<'a> Planner<'a> {
             && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
     }
 
-    /// A switchover needs only its target's report. But a primary that is promoted without a quorum must finish a
-    /// checkpoint to take one up, and that delays its opening by more than this wait does.
+    /// Whether a switchover should briefly wait for a second standby, although it needs only its target's report. A primary
+    /// promoted without a quorum must finish a checkpoint before it can adopt one, which takes longer than this wait.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
         let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
@@ -182,13 +182,14 @@ impl<'a> Planner<'a> {
             && others().all(|name| self.position(name).is_none())
     }
 
-    /// Since the election began, or since its last promotion was abandoned.
+    /// The time since the election began, or since its last promotion was abandoned.
     fn waited_ms(&self, election: &Election) -> u64 {
         let retried = self.attempts().next().map(|attempt| attempt.ended);
         self.now.millis_since(election.began.max(retried.unwrap_or_default()))
     }
 
-    /// A member that missed the last promotion has, or will take, a timeline number that is already in use.
+    /// The epoch to abandon if a forced failover's candidate missed the last promotion. Such a candidate has, or will take,
+    /// a timeline number that is already in use.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
         let last = self.replication.history.iter().rfind(|promotion| promotion.timeline.is_some())?;
         let wal_epoch = self.position(candidate)?.wal_epoch;
@@ -217,7 +218,8 @@ impl<'a> Planner<'a> {
         history.take_while(|promotion| promotion.timeline.is_none())
     }
 
-    /// Counted in pairs: a change of candidate makes members clone again, so each gets a second try.
+    /// A member's failed promotions, divided by two. So each candidate gets a second try, because changing the candidate
+    /// makes members clone again.
     pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }
@@ -231,7 +233,7 @@ impl<'a> Planner<'a> {
         self.seen.lease_age_ms >= self.replication.lease.expired_ms()
     }
 
-    /// Whether it last reported as a standby, in any epoch.
+    /// Whether a member's last report, from any epoch, was as a standby.
     fn is_standby(&self, name: &Name) -> bool {
         self.seen.reports.get(name).is_some_and(|report| report.role == Role::Standby)
     }

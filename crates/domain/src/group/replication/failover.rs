@@ -1,4 +1,4 @@
-//! Carries a change of primary or of members over to the rest of State: operations, principals and join tokens.
+//! Applies a change of primary or of members to the rest of State: operations, principals and join tokens.
 
 use crate::access::principal;
 use crate::access::role::Role;
@@ -15,7 +15,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The name of a member's replication slot has a prefix, and at most 63 bytes.
+/// The longest member name. With its prefix, the name of the member's replication slot must fit in 63 bytes.
 const MEMBER_NAME_BYTES_MAX: usize = 56;
 
 /// Whether this agent may join an existing group as a standby.
@@ -66,7 +66,7 @@ fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
             if election.cause == Cause::PrimaryStopped && election.shutdown_lsn.is_some())
 }
 
-/// Webhooks, metrics and the history all read the cause of the last promotion.
+/// Changes the last promotion's cause to a switchover. Webhooks, metrics and the history all read that cause.
 fn record_as_switchover(state: &mut State, group: &Name) {
     let replication = state.replication.get_mut(group);
     if let Some(promotion) = replication.and_then(|replication| replication.history.last_mut()) {
@@ -89,7 +89,7 @@ fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
     state.group_configs.get(&group.name)?.restart_requester.clone().filter(|_| is_restart)
 }
 
-/// Does nothing unless the group is changing its primary.
+/// Records who requested the change of primary. Does nothing unless one is under way.
 fn set_requester(state: &mut State, group: &Name, requester: Requester) {
     if state.cluster.version >= version::RELEASE_0_2
         && !state.is_steady(group)

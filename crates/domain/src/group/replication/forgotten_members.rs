@@ -1,7 +1,7 @@
-//! Members that joined a group after the backup that the registry was restored from.
+//! Tracks the members that a restored registry does not know, because they joined after its backup.
 //!
 //! The registry learns their names from the members that it does know. It then waits for them as for any absent member,
-//! until they join again, a running primary confirms its quorum, or a person accepts the loss of their commits.
+//! until they join again, a running primary confirms its quorum, or an operator accepts the loss of their commits.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::values::Name;
 #[serde(deny_unknown_fields)]
 pub struct Forgotten {
     awaited: BTreeSet<Name>,
-    /// Removed since the restore. Other members may still name them.
+    /// Members that were removed since the restore. Other members' reports may still name them.
     removed: BTreeSet<Name>,
 }
 
@@ -55,8 +55,8 @@ impl Replication {
     }
 }
 
-/// The names in members' reports that the group must begin to wait for. A running primary has every commit, so then there
-/// are none.
+/// The unknown members that reports name, and that the group must now wait for. Empty while a primary runs, because it
+/// has every commit.
 pub fn members_to_await(state: &State, group: &Group, seen: &Observation) -> BTreeSet<Name> {
     let is_restored = match state.replication.get(&group.name) {
         Some(replication) => replication.is_restored(),

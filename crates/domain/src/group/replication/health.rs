@@ -1,4 +1,4 @@
-//! Decides what becomes of members that run but do not work.
+//! Decides what to do about members that are running but unhealthy.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::plan::Planner;
 use super::{Blocker, Cause, Decision, Durability, Phase, Report, Role};
 use crate::values::Name;
 
-/// A strict primary that has reached no standby for this long is replaced. A shorter stall of the network passes.
+/// A strict primary that has reached no standby for this long is replaced. Shorter network stalls are tolerated.
 const CUT_OFF_MS: u64 = 10_000;
 
 impl Planner<'_> {
@@ -23,7 +23,7 @@ impl Planner<'_> {
                 .any(|name| is_standby(name) && !self.is_unhealthy(name) && self.group.is_promotable(name))
     }
 
-    /// What is left to say about a primary that stays.
+    /// The decision for a primary that is not being replaced.
     pub(super) fn verdict(&self, primary: &Report) -> Decision {
         match (primary.is_unhealthy, self.replication.is_paused(self.now)) {
             (false, _) => Decision::Healthy,
@@ -32,7 +32,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Its successor needs a standby too, so two must be cut off from it.
+    /// Whether a strict primary has lost all local standbys. Two must be healthy, since its successor needs a standby too.
     fn is_cut_off(&self, primary: &Report) -> bool {
         let (replication, name) = (self.replication, &self.group.primary);
         let local = || {
@@ -52,22 +52,23 @@ impl Planner<'_> {
         self.report(name).is_some_and(|report| report.is_unhealthy)
     }
 
-    /// An election would wait for an unhealthy standby, and clients get past it only once it has left the quorum. In a
-    /// strict group the last ones stay, since they still keep commits safe.
+    /// Removes unhealthy standbys from a quorum, where they would block clients' commits and delay an election. If all
+    /// standbys of a strict group are unhealthy, they stay, since they still keep commits safe.
     pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>, durability: Durability) {
         if durability != Durability::Strict || !standbys.iter().all(|name| self.is_unhealthy(name)) {
             standbys.retain(|name| !self.is_unhealthy(name));
         }
     }
 
-    /// A standby that was promoted by hand may have the longest WAL and still lack commits. The old primary lacks none.
+    /// Whether a member's WAL position counts in an election. A standby that was promoted by hand may have the longest WAL
+    /// and still lack commits. The old primary always has them all.
     pub(super) fn has_valid_position(&self, name: &Name, report: &Report) -> bool {
         let is_forced = matches!(&self.replication.phase, Phase::Electing(election)
             if election.cause == Cause::Forced && election.target.as_ref() == Some(name));
         report.left_history_at.is_none() || *name == self.group.primary || is_forced
     }
 
-    /// Whether a standby has left the primary's history, and a candidate has all WAL that it acknowledged before.
+    /// Whether a standby has diverged from the primary, and a candidate has all WAL that it acknowledged before diverging.
     pub(super) fn is_superseded(&self, name: &Name) -> bool {
         let members = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         let reports = members.filter_map(|member| self.report(member));

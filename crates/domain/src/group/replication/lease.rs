@@ -1,4 +1,4 @@
-//! The length of a group's lease. A shorter one counts for elections only once the primary has confirmed it.
+//! Tracks the length of a group's lease. Elections rely on a shorter lease only after the primary has confirmed it.
 
 use std::ops::RangeInclusive;
 
@@ -8,18 +8,18 @@ use super::{LEASE_MS, Replication, Report, Transition};
 use crate::group::Group;
 use crate::machine::refusal::Refusal;
 
-/// Announced by an agent that obeys its group's choice.
+/// The capability that an agent reports if it uses its group's lease length.
 pub const CAPABILITY: &str = "short_lease";
-/// None is longer than the default, which is therefore a safe assumption about any primary.
+/// The allowed lengths. The default is the longest, so it is safe to assume for any primary.
 pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=LEASE_MS;
 
 /// How long a group's primary may accept writes after it began a renewal that succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Lease {
-    /// What the primary should use.
+    /// The length that the primary should use.
     pub wanted_ms: u64,
-    /// The longest that it may be using.
+    /// The longest length that the primary may be using.
     pub in_force_ms: u64,
 }
 
@@ -44,7 +44,7 @@ impl Lease {
         self.in_force_ms = self.in_force_ms.max(length_ms);
     }
 
-    /// For a primary that has confirmed nothing yet.
+    /// Assumes the longest lease, for a primary that has confirmed nothing yet.
     pub(super) fn forget_confirmation(&mut self) {
         self.in_force_ms = LEASE_MS;
     }
@@ -65,8 +65,8 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
     }
 }
 
-/// Follows the length that the primary reports. Each choice raises the quorum's revision, so a report that confirms
-/// the current revision is from after the last choice.
+/// The transition that records the lease length in the primary's report. Changing the length raises the quorum's
+/// revision, so a report that confirms the current revision reflects the latest length.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
     let Lease { wanted_ms, in_force_ms } = replication.lease;
     let length_ms = match primary.lease_ms {

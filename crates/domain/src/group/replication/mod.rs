@@ -31,7 +31,7 @@ use crate::group::Group;
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::values::Name;
 
-/// The default length of a [`lease::Lease`], and the longest.
+/// The default and maximum length of a [`lease::Lease`].
 pub const LEASE_MS: u64 = 3_000;
 /// After this long, a lease of any length has expired. Clocks may differ in rate by 1 %.
 pub const LEASE_EXPIRED_MS: u64 = LEASE_MS + LEASE_MS / 100;
@@ -51,8 +51,8 @@ pub struct Replication {
     pub phase: Phase,
     /// `None`: the default for the number of members.
     pub durability: Option<Durability>,
-    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The last is the
-    /// one that it should use; the others are dropped when it confirms that.
+    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary should
+    /// use the last one; the others are dropped once it confirms that it does.
     pub quorums: Vec<Quorum>,
     /// When the wanted quorum last changed. The primary confirms it by this number.
     pub quorum_revision: Revision,
@@ -65,13 +65,13 @@ pub struct Replication {
     pub pause: Option<Pause>,
     /// Oldest first.
     pub history: Vec<Promotion>,
-    /// The newest epoch whose timeline number may have been used again, where the history does not show that.
+    /// The newest epoch whose timeline number may have been reused, in a case that `history` does not show.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
     /// For each member, the end of the diverged WAL that an operator has dismissed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dismissed_wal: BTreeMap<Name, Lsn>,
-    /// The same for single members, after a restore of the registry.
+    /// For each member, the epoch up to which its history is not trusted after a restore of the registry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub distrusted: BTreeMap<Name, Epoch>,
     #[serde(default, skip_serializing_if = "Forgotten::is_empty")]
@@ -97,11 +97,11 @@ pub const AUTOMATIC: &str = "registry";
 /// What a commit waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Durability {
-    /// Always for standbys. Without one, writes stop.
+    /// Commits always wait for standbys. Without a standby, writes stop.
     Strict,
-    /// For standbys while there are any. Without one, writes continue and automatic failover is off.
+    /// Commits wait for standbys while there are any. Without one, writes continue and automatic failover is off.
     Available,
-    /// For no standby. A failover may lose the last commits.
+    /// Commits never wait for a standby. A failover may lose the last commits.
     Async,
 }
 
@@ -147,7 +147,7 @@ pub struct Election {
 pub enum Cause {
     /// PostgreSQL no longer runs as a primary, or is stopped by the election because clients cannot commit.
     PrimaryStopped,
-    /// Neither the registry nor the standbys have heard from the primary for a lease.
+    /// Neither the registry nor the standbys have had contact with the primary for the length of a lease.
     PrimaryLost,
     Switchover,
     /// A person asked for a failover that loses nothing.
@@ -185,12 +185,12 @@ pub struct Promotion {
 }
 
 impl Quorum {
-    /// How many of the standbys must flush a commit: with the primary, a majority.
+    /// How many standbys must flush a commit. Together with the primary, they form a majority.
     pub fn acks(&self) -> usize {
         self.standbys.len().div_ceil(2)
     }
 
-    /// Whether these members include one of every set of standbys that can acknowledge a commit.
+    /// Whether every set of standbys that can acknowledge a commit includes one of these members.
     pub fn is_blocked_by(&self, is_member: impl Fn(&Name) -> bool) -> bool {
         let others = self.standbys.iter().filter(|name| !is_member(name));
         others.count() < self.acks()
@@ -273,9 +273,10 @@ impl Replication {
         self.pause.as_ref().is_some_and(|pause| now < pause.until)
     }
 
-    /// Epochs of promotions after which a member was promoted that may not have seen them. Both may have chosen the same
-    /// timeline number, which misleads `pg_rewind`. A member must be cloned again unless its WAL is of a later epoch than
-    /// all of these, because a standby follows its upstream to a new timeline even if its agent misses the epoch.
+    /// The epochs of promotions that a later promoted member may have missed. The two members may have chosen the same
+    /// timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later epoch
+    /// than all of these. Even a member whose agent missed such an epoch is affected, because a standby follows its upstream
+    /// to a new timeline by itself.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),

@@ -15,9 +15,9 @@ use crate::values::Name;
 const STALLED_MAX_MS: u64 = 2_000;
 /// A switchover is cancelled when its target has received no WAL for this long. The primary serves meanwhile.
 const TARGET_AWAY_MAX_MS: u64 = 30_000;
-/// A standby joins the quorum or gets readers only while it lags by less.
+/// A standby joins the quorum or gets readers only while its lag is below this.
 pub(super) const CAUGHT_UP_BYTES: u64 = 16 << 20;
-/// A standby that lags by more loses its readers.
+/// A standby that lags by more than this loses its readers.
 const READ_LAG_MAX_BYTES: u64 = 64 << 20;
 
 /// What the registry should do about one group.
@@ -53,7 +53,7 @@ pub enum Blocker {
     UnknownEpoch,
     /// The registry was restored, and these members may have commits that it does not know of.
     Restored(BTreeSet<Name>),
-    /// The same, for members that joined after its backup. They must join again.
+    /// Like `Restored`, for members that joined after the backup. They must join again.
     Forgotten(BTreeSet<Name>),
     /// Only members that are never promoted are known to have every acknowledged commit.
     NeverPromoted,
@@ -145,7 +145,7 @@ impl<'a> Planner<'a> {
             .then(|| Transition::Adopt { primary: name.clone(), epoch: report.epoch })
     }
 
-    /// The group has a primary.
+    /// Plans for a group that has a primary.
     fn supervise(&self, target: Option<&Name>) -> Decision {
         let primary = &self.group.primary;
         let elect = |cause, shutdown_lsn| {
@@ -156,7 +156,7 @@ impl<'a> Planner<'a> {
                 began: self.now,
             }))
         };
-        // A report outlasts a short lease.
+        // A short lease can expire while the primary's last report is still kept. That report is then ignored.
         let lease = self.replication.lease;
         let is_outdated = lease.in_force_ms < LEASE_MS && self.seen.lease_age_ms >= lease.expired_ms();
         let report = self.report(primary);
@@ -170,7 +170,7 @@ impl<'a> Planner<'a> {
                 }
                 _ => self.maintain(report).map_or(self.verdict(report), Decision::Commit),
             },
-            // Its own agent restarts it, but as a standby if it stopped while the group had others.
+            // A single member is restarted by its own agent. It needs an election only if it came back as a standby.
             report
                 if self.group.members.len() == 1
                     && report.is_none_or(|report| report.role != Role::Standby) =>
@@ -183,7 +183,7 @@ impl<'a> Planner<'a> {
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
             Some(report) => elect(Cause::PrimaryStopped, report.shutdown_lsn),
             None if self.seen.lease_age_ms < lease.expired_ms() => Decision::Healthy,
-            // An election stops a primary that is alive, so it begins only when it can end.
+            // An election stops a primary that is alive, so start one only if it can succeed.
             None => match self.can_replace_lost_primary() {
                 Ok(()) => elect(Cause::PrimaryLost, None),
                 Err(blocker) => Decision::Wait(blocker),
@@ -191,7 +191,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A target that is slow, or that reconnects after a stall, is waited for.
+    /// Whether to give up on a switchover's target. One that is slow, or reconnects after a stall, is not lost.
     fn is_target_lost(&self, target: &Name, primary: &Report) -> bool {
         let is_catching_up = self.report(target).is_some_and(|report| {
             report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms < TARGET_AWAY_MAX_MS
@@ -274,7 +274,7 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// Whether these members have seen every acknowledged commit, and the primary can commit nothing without them.
+    /// Checks that these members have every acknowledged commit, and that the primary can commit nothing without them.
     pub(super) fn check_quorums(&self, is_present: impl Fn(&Name) -> bool) -> Result<(), Blocker> {
         let may_lose = self.replication.durability_for(&self.group.primary) == Durability::Async;
         for quorum in &self.replication.quorums {
@@ -289,7 +289,7 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// A candidate is being promoted.
+    /// Plans for a group whose candidate is being promoted.
     fn finish(&self, election: &Election, candidate: &Name) -> Decision {
         let replication = self.replication;
         let abandon = || Decision::Commit(Transition::Elect(election.clone()));
@@ -332,7 +332,7 @@ fn is_stalled(status: &StandbyStatus) -> bool {
     status.stalled_ms >= STALLED_MAX_MS
 }
 
-/// Stricter than not being stalled, so that a slow standby does not join and leave by turns.
+/// Whether a standby may join the quorum. This is stricter than "not stalled", so that a slow standby does not flap.
 pub(super) fn is_current(status: &StandbyStatus) -> bool {
     status.streaming && status.stalled_ms < STALLED_MAX_MS / 2
 }

@@ -21,7 +21,7 @@ impl fmt::Display for Lsn {
 /// What a member's PostgreSQL is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// No process of it is left, and it will not start as a primary without the registry's order.
+    /// PostgreSQL has no process left, and will not start as a primary without the registry's order.
     #[default]
     Stopped,
     /// It runs as a primary, or may do so: also while it is being promoted or stopped.
@@ -50,21 +50,21 @@ pub struct Report {
     /// Set during an election, once it has stopped receiving and has replayed all of its WAL. Never set while it may lack
     /// WAL that it once acknowledged: from the start of a clone or rewind until it has caught up.
     pub position: Option<Position>,
-    /// A standby has received no WAL for at least this long.
+    /// For a standby: it has received no WAL for at least this long.
     pub quiet_ms: u64,
-    /// A primary that shut down cleanly: where its shutdown checkpoint begins.
+    /// For a primary that shut down cleanly: where its shutdown checkpoint begins.
     pub shutdown_lsn: Option<Lsn>,
     /// A candidate has given up its promotion in this epoch.
     pub promotion_failed: bool,
-    /// A primary: the quorum that it uses exclusively, and whose standbys have flushed all WAL from before the change.
+    /// For a primary: the revision of the only quorum that it uses, once those standbys have flushed all earlier WAL.
     pub quorum_revision: Option<Revision>,
     /// A new client could not log in and commit, or a standby does not replay its primary's WAL.
     pub is_unhealthy: bool,
-    /// A standby has left the primary's history, as by a promotion by hand. It acknowledged no WAL after this position.
+    /// For a standby that has diverged, as after a manual promotion: the position after which it acknowledged no WAL.
     pub left_history_at: Option<Lsn>,
-    /// A primary: every other member.
+    /// For a primary: the status of every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
-    /// A primary: its lease lasts at most this long after a renewal. 0: the default.
+    /// For a primary: its lease lasts at most this long after a renewal. 0 means the default.
     pub lease_ms: u64,
     /// The other members in the last topology that it has saved.
     pub peers: BTreeSet<Name>,
@@ -90,7 +90,7 @@ pub struct Observation {
     pub reports: BTreeMap<Name, Report>,
     /// For how long this leader has been collecting reports.
     pub leader_age_ms: u64,
-    /// Since the group's primary last reported itself as [`Role::Primary`], which renews its lease. At most
-    /// `leader_age_ms`, because the leader before may have renewed it.
+    /// The time since the group's primary last reported itself as [`Role::Primary`], which renews its lease. It is at most
+    /// `leader_age_ms`, because the previous leader may have renewed the lease.
     pub lease_age_ms: u64,
 }

@@ -68,7 +68,7 @@ pub enum Transition {
 #[serde(deny_unknown_fields)]
 pub struct Advance {
     pub group: Name,
-    /// The group's `modified` when this was planned. Every change to its replication state changes that.
+    /// The group's `modified` when this was planned. Any change to the replication state changes `modified`.
     pub planned_at: Revision,
     pub transition: Transition,
 }

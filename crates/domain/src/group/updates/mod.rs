@@ -1,5 +1,5 @@
-//! Restarts the members whose PostgreSQL programs were replaced by a minor update, or that change streams wait for: the
-//! standbys, then the primary.
+//! Plans automatic restarts: after a minor update has replaced PostgreSQL's programs, or when change streams need
+//! `wal_level = logical`. The standbys restart first, then the primary.
 
 pub mod software;
 pub mod window;
@@ -47,7 +47,7 @@ pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
     Some(format!("the maintenance window is {window}"))
 }
 
-/// A restart that a person asked for goes first, and makes this one unnecessary.
+/// The next automatic step. A restart that an operator requested goes first, and makes the automatic one unnecessary.
 pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp) -> Option<Step<'a>> {
     let present = || group.members.iter().filter(|m| seen.reports.contains_key(&m.name));
     let is_due = |member: &Member| is_outdated(member) || is_due_for_streams(state, group, member);

@@ -23,7 +23,7 @@ pub struct Window {
     ends: u16,
 }
 
-/// A text that is no window.
+/// The error for text that is not a valid window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "must look like `02:00-04:00`, `sun 02:00-04:00` or `mon-fri,sun 23:00-01:00`, in UTC, and must not be empty"
@@ -79,7 +79,7 @@ fn minutes(text: &str) -> Result<u16, WindowError> {
     }
 }
 
-/// `sun`, or `fri-mon`.
+/// Parses a day such as `sun`, or a range such as `fri-mon`.
 fn day_range(text: &str) -> Result<u8, WindowError> {
     let day = |name: &str| {
         let name = name.trim();

@@ -54,7 +54,7 @@ impl Averages {
             let Some(load) = report.databases.get(id) else {
                 continue;
             };
-            // A new tenant had no load before, so its first burst counts no more than another tenant's.
+            // A new tenant's average starts at zero, so its first burst weighs no more than another tenant's.
             let before = self.tenants.get(id).map_or(0.0, |known| known.query_seconds);
             let average = Average {
                 at: now,

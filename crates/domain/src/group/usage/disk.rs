@@ -7,9 +7,9 @@ use crate::values::Name;
 
 const GIB: u64 = 1 << 30;
 const HOUR_S: u64 = 3_600;
-/// A shorter history says little about the next hours.
+/// The shortest history that gives a useful forecast.
 const TREND_MIN_S: u64 = 300;
-/// A disk that would last longer counts as not filling.
+/// A disk that would last longer than this counts as not filling.
 const FORECAST_MAX_S: f64 = 366.0 * 86_400.0;
 
 /// What a disk holds.
@@ -60,7 +60,7 @@ impl Disk {
         if self.size_bytes == 0 {
             return None;
         }
-        // An import makes any disk fill fast for a while, so the forecast counts only once a good part is used.
+        // An import fills any disk fast for a while, so the forecast counts only once much of the disk is used.
         let is_filling = self.free_bytes < self.size_bytes / 2 && self.free_bytes / 20 < self.min_free_bytes;
         let is_full_within = |hours: u64| is_filling && self.full_in_s.is_some_and(|s| s < hours * HOUR_S);
         Some(if self.free_bytes < self.min_free_bytes / 4 || is_full_within(2) {

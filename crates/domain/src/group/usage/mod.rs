@@ -19,9 +19,9 @@ use crate::machine::state::{Change, State};
 use crate::tenant::limits;
 use crate::values::Name;
 
-/// What an agent lists with its steps if it reports usage, answers questions about sessions and applies limits.
+/// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
-/// What an agent lists if it reports the largest tables, and checks a session's start times before it signals it.
+/// The capability that an agent reports if it lists the largest tables, and checks a session's start times before signalling it.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// An older report counts as missing.
 const FRESH_MS: u64 = 30_000;
@@ -82,9 +82,9 @@ pub struct Load {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
     pub disks: Vec<Disk>,
-    /// The lowest number of the last 30 seconds, so that a burst does not count.
+    /// The lowest number of connections in the last 30 seconds, so that a burst does not count.
     pub connections: u32,
-    /// What tenants may use. 0: PostgreSQL did not answer, and only `disks` is known.
+    /// The connections available to tenants. 0: PostgreSQL did not answer, and only `disks` is known.
     pub connection_limit: u32,
     pub databases: BTreeMap<TenantId, Load>,
 }
@@ -105,7 +105,7 @@ pub(crate) fn is_near_limit(used: u32, limit: u32) -> bool {
 pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
 
 impl Reports {
-    /// Also forgets the members that have stopped reporting.
+    /// Stores a report, and drops those of members that have stopped reporting.
     pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
         self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
         self.0.insert(member, (now, report));
@@ -117,7 +117,7 @@ impl Reports {
         (now.millis_since(*at) <= FRESH_MS).then_some(report)
     }
 
-    /// The same, if the member's PostgreSQL answered.
+    /// A member's recent report, if its PostgreSQL answered.
     pub fn with_load(&self, member: &Name, now: Stamp) -> Option<&Report> {
         self.of(member, now).filter(|report| report.connection_limit > 0)
     }

@@ -50,7 +50,7 @@ pub(super) fn report(state: &mut State, report: Report) -> Result<Change, Refusa
     Ok(change)
 }
 
-/// The shortages that State does not have yet, or still has.
+/// The commands that record new shortages in State, and clear those that have ended.
 pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     let changed = state.groups.values().filter_map(|group| {
         let known = state.shortages.get(&group.name);
@@ -61,7 +61,7 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     changed.collect()
 }
 
-/// A shortage of a member that does not report stays as it is, unless that member can no longer report it.
+/// A group's shortage. A known one stays while its member sends no report, unless that member can no longer report it.
 fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) -> Option<Shortage> {
     for member in &group.members {
         let shortage = Shortage::Disk(member.name.clone());
@@ -82,7 +82,7 @@ fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) 
     is_short.then_some(shortage)
 }
 
-/// A shortage ends only with a tenth to spare, so that a disk near the line does not fill the log.
+/// Whether a disk is short of space. A shortage ends only 10% above the threshold, so that flapping does not fill the log.
 fn is_short(disk: &Disk, was_short: bool) -> bool {
     let margin = if was_short { disk.min_free_bytes / 10 } else { 0 };
     matches!(disk.purpose, Purpose::Data | Purpose::Wal)

@@ -27,18 +27,18 @@ pub const SNAPSHOT_SAVE: &str = "snapshot.save";
 /// A snapshot of the registry is about to be saved to the configured location.
 pub const SNAPSHOT_KEEP: &str = "snapshot.keep";
 
-/// Something that must be written down before it happens.
+/// An action that must be recorded before it happens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditOnly {
-    /// "credential.read", "certificate.issue".
+    /// Such as "credential.read" or "certificate.issue".
     pub action: String,
     pub resource: String,
-    /// The shard it belongs to; the fleet's when unset.
+    /// The tenant whose audit shard gets the record. `None` means the fleet's shard.
     pub tenant: Option<TenantId>,
-    /// What identifies the thing: a version, a serial.
+    /// Identifies the object, for example by a version or a serial number.
     pub detail: String,
-    /// Of a certificate for the principal that `resource` names; it is kept in `State::certificates`.
+    /// The validity of a certificate issued to the principal that `resource` names. It is kept in `State::certificates`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validity: Option<Validity>,
 }

@@ -20,11 +20,11 @@ pub struct Description<'a> {
     pub audit_name: &'a str,
     pub requirement: Requirement<'a>,
     pub effect: Effect<'a>,
-    /// Its action in policies, where that is not the action of its call.
+    /// Its action in policies, if that differs from the action of its API call.
     pub policy_action: Option<&'static str>,
-    /// Other actions in policies that it amounts to, on the same tenants.
+    /// Other policy actions that it implies, on the same tenants.
     pub implied: &'static [&'static str],
-    /// Deferred, because a command is described several times before it is checked, and recorded at most once.
+    /// Computed lazily, because a command is described several times but recorded at most once.
     detail: Option<Box<dyn FnOnce() -> String + 'a>>,
 }
 
@@ -101,7 +101,7 @@ pub enum Requirement<'a> {
     ActionOrNode(Action, NodeId),
     /// A node that was given the root key, or a caller who may do this action.
     RootKeyOr(Option<Action>),
-    /// A node that reports what it refused.
+    /// Any node, reporting the calls that it refused.
     AnyNode,
     /// An agent that reports about itself.
     Agent(&'a Name),
@@ -124,7 +124,7 @@ pub(crate) fn on_tenant(action: Action, tenant: &TenantId) -> Requirement<'_> {
 pub enum Effect<'a> {
     /// Only the tenant that its requirement names, or else the fleet.
     Plain,
-    /// The fleet, where it also amounts to this action.
+    /// The fleet, and the command also counts as this policy action.
     FleetAlso(&'static str),
     /// The fleet, and every tenant.
     AllTenants,
@@ -154,13 +154,13 @@ pub enum Effect<'a> {
 
     /// Creates a tenant, in any of its regions.
     Creates(&'a tenant::Create),
-    /// Like `Creates`, but it does not amount to `tenant.create`.
+    /// Like `Creates`, but does not count as `tenant.create`.
     TriesImport(&'a tenant::Create),
     /// May change the tenant's labels.
     Updates(&'a tenant::Update),
-    /// Gives this tenant's data and labels to a new one, which has this slug or the same.
+    /// Gives this tenant's data and labels to a new one, which has the given slug or else the original's.
     Copies(&'a TenantId, Option<&'a str>),
-    /// Takes the tenant to a group or a region, where it amounts to this action.
+    /// Moves the tenant to a group or a region, and counts as this policy action there.
     Relocates(&'static str, Option<&'a Name>),
     /// Takes this tenant to a group that kept a copy of it.
     MovesBack(&'a TenantId),

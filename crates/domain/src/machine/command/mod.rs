@@ -34,7 +34,7 @@ use crate::tenant::readiness::{self, ReportReadiness};
 use crate::tenant::{self, Create, Delete, Update};
 use crate::values::Name;
 
-/// One command. A new feature is a new variant and a new function beside its noun.
+/// One command. A new feature adds a variant here, and a function in its subject's module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(
@@ -74,26 +74,26 @@ pub enum Command {
     ReportStep(Report),
     TimeoutStep(Timeout),
     CancelOperation(Cancel),
-    /// Nothing changes but the audit log: a secret is about to be read, a certificate to be issued.
+    /// Only writes an audit record, for example before a secret is read or a certificate is issued.
     Witness(AuditOnly),
-    /// From now on the commands of a later version may be proposed.
+    /// Raises the cluster version, which allows that version's commands.
     RaiseVersion(RaiseVersion),
     ReportFindings(ReportFindings),
     ScanTenant(Scan),
     RetryOperation(Retry),
     SetAllowlist(SetAllowlist),
     RotateCredential(Rotate),
-    /// A service is about to be given the password in force.
+    /// Records that a service is about to receive the current password.
     ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
-    /// An operation need not wait for those of its region that nobody hears.
+    /// Starts an operation that waits only for operations on unreachable servers in its region.
     BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
     ReportAlerts(ReportAlerts),
     ReportDamage(crate::group::integrity::ReportDamage),
     ReportSilence(crate::group::silence::Report),
-    /// The webhook was told.
+    /// Records that the alert webhook has received notifications.
     NoteTold(MarkDelivered),
     AcknowledgeAlert(Acknowledge),
     TestAlert(TestAlert),
@@ -125,7 +125,7 @@ pub enum Command {
     Identity(crate::access::identity::Command),
     Login(crate::access::database_login::Order),
     Maintenance(crate::tenant::maintenance::Order),
-    /// What a later release might bring: a command that only rehearsals of an upgrade know.
+    /// A stand-in for a later release's command. It exists only for upgrade tests.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
 }
@@ -266,7 +266,7 @@ impl Command {
                 let tenant = order.tenant.clone();
                 let opened = order.operation.clone();
                 let change = credential::rotate(state, at, actor, order)?;
-                // The one that was opened, or the one that was at work.
+                // The new operation, or the one that was already running.
                 let operation = change.operation.clone().unwrap_or(opened);
                 Ok((change, Answer::Operation { operation, tenant }))
             }
@@ -315,7 +315,7 @@ impl Command {
 
             Command::Found(order) =>
                 Description::new(order.version, "cluster.found", Requirement::Founding, Effect::Plain),
-            // Every node must be able to read a raise, whatever it raises to.
+            // Every node must be able to read this command, whatever its target version.
             Command::RaiseVersion(order) =>
                 Description::new(FIRST, "cluster.raise_version", Requirement::Pilot, Effect::Plain)
                     .detail(move || format!("to {}", order.to)),
@@ -521,8 +521,8 @@ impl Command {
     }
 }
 
-/// What a command brought. Ids only: bodies are read from State at the answer's revision or later. A day's answers are
-/// remembered, so the rare one that is long takes no more room than the others.
+/// A command's result. It holds only ids; callers read the objects from State at the answer's revision or later. Results
+/// are saved for a day, so a rare large variant must not make the others larger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Answer {

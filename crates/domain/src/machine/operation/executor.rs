@@ -36,7 +36,7 @@ impl Executor {
     }
 }
 
-/// How far an attempt has come. It travels with heartbeats and never enters the log.
+/// The progress of an attempt. It is sent with heartbeats and never enters the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
@@ -49,7 +49,7 @@ pub struct Progress {
     pub total: u64,
     pub unit: String,
     pub note: String,
-    /// Where the agent waits for a client that sends or receives a dump; 0 if it does not.
+    /// The port on which the agent waits for a client to send or receive a dump; 0 if it does not.
     pub transfer_port: u16,
     /// Set by an agent that does not run at its server's address.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -69,7 +69,7 @@ impl Progress {
     }
 }
 
-/// Refuses a step that an agent has not announced.
+/// Refuses a step that the agent has not reported as supported.
 pub fn check_supported(state: &State, agent: &Name, goal: Goal) -> Result<(), Refusal> {
     let mut members = state.groups.values().flat_map(|group| &group.members);
     if !goal.must_be_announced() || members.any(|m| m.name == *agent && supports(m, goal)) {
@@ -121,7 +121,7 @@ pub(crate) fn has_lost_its_standby(state: &State, operation: &Operation) -> bool
     standby_at_work(state, operation).is_some_and(|(group, standby)| !serves_reads(state, group, standby))
 }
 
-/// Standbys in other regions are left out: they may not reach the store.
+/// Whether a standby can run a step. Standbys in other regions are excluded, because they may not reach the store.
 fn serves_reads(state: &State, group: &Group, standby: &Name) -> bool {
     let is_ready = |m: &Member| m.name == *standby && m.status == MemberStatus::Ready;
     let replication = state.replication.get(&group.name);

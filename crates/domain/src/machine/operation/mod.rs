@@ -55,32 +55,32 @@ pub struct Operation {
     pub tenant: TenantId,
     pub slug: Slug,
     pub steps: Vec<Step>,
-    /// Index of the step that is at work.
+    /// The index of the current step.
     pub cursor: usize,
-    /// The group's epoch when it began; orders carry the group's present one.
+    /// The group's epoch when the operation began. Orders carry the group's current epoch.
     pub epoch: Epoch,
-    /// Why it turned back or stopped, as a stable word.
+    /// Why it was undone or stopped, as a stable code.
     pub reason: String,
-    /// The same in a sentence.
+    /// The reason as a sentence.
     pub detail: String,
     pub actor: String,
     pub created: Stamp,
     pub ended: Option<Stamp>,
     pub parent: Option<OperationId>,
     pub children: Vec<OperationId>,
-    /// What nobody else may touch while it runs.
+    /// The resources that it has locked.
     pub locks: Vec<String>,
     /// What it waits for besides its step.
     pub wait: Option<Wait>,
-    /// What it is to make true of its tenant, where its kind alone does not say it.
+    /// The change to make to its tenant, for kinds that need one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<DesiredChange>,
-    /// Of a change of the allowlist: it is meant, also when no session that is inside may stay.
+    /// For an allowlist change: apply it even if it disconnects every session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_all: bool,
     #[serde(default, skip_serializing_if = "Priority::is_normal")]
     pub priority: Priority,
-    /// Its place among those of its priority. Unset where it came before there were turns.
+    /// The revision at which it was queued, which orders operations of equal priority. `None` if it predates the queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entered: Option<Revision>,
     pub modified: Revision,
@@ -89,14 +89,14 @@ pub struct Operation {
     pub task: Option<Box<Task>>,
 }
 
-/// What kind of job.
+/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     Onboard,
     Offboard,
-    /// Looks whether a tenant's walls stand.
+    /// Checks a tenant's isolation.
     Scan,
-    /// Changes from where a tenant's services may come.
+    /// Changes a tenant's allowlist.
     Allow,
     /// Changes a tenant's password.
     Rotate,
@@ -128,29 +128,29 @@ pub enum Kind {
     Maintain,
 }
 
-/// What an operation keeps from others of its tenant.
+/// What an operation locks against other operations of its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// It holds the tenant, and leaves its database to a shared operation.
+    /// It holds the tenant. An operation with a shared lock may still use the database.
     Tenant,
-    /// It uses the database, one at a time, and leaves the tenant to others.
+    /// It uses the database, which only one operation may do at a time. Another operation may hold the tenant.
     Shared,
     /// It holds the tenant and its database.
     Exclusive,
 }
 
-/// What an operation is to make true of its tenant.
+/// The change that an operation makes to its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum DesiredChange {
-    /// Its services may come from these; none: from where the fleet's default says.
+    /// The new allowlist. Empty means the fleet's default.
     Allowlist(Vec<Cidr>),
-    /// This password is the one in force.
+    /// The new password.
     Credential(NextCredential),
 }
 
 impl Kind {
-    /// What it keeps from other operations.
+    /// The lock that this kind takes.
     pub fn lock(self) -> Lock {
         match self {
             Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
@@ -167,18 +167,18 @@ impl Kind {
         self.lock() != Lock::Tenant && self != Kind::PlanMove
     }
 
-    /// Whether its tenant is not served while it is at work: then the tenant fails with it.
+    /// Whether the tenant is out of service while this kind runs. If so, the tenant fails when the operation gets stuck.
     fn holds_its_tenant(self) -> bool {
         matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
     }
 
-    /// Whether it brings its tenant into being, so that undoing it takes the tenant away.
+    /// Whether this kind creates its tenant, so that undoing it removes the tenant.
     fn makes_its_tenant(self) -> bool {
         self == Kind::Onboard
     }
 }
 
-/// Where it stands.
+/// The status of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
     Running,
@@ -186,7 +186,7 @@ pub enum Status {
     Done,
     Undone,
     Stuck,
-    /// Its turn has not come: nothing of it is begun.
+    /// It has not started yet.
     Queued,
 }
 
@@ -194,22 +194,22 @@ pub enum Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Wait {
-    /// Nothing is sent before this moment.
+    /// No step is dispatched before this time.
     Until(Stamp),
-    /// Somebody must say yes.
+    /// A person must approve.
     Approval(String),
-    /// Clients must have heard of this revision.
+    /// Clients must acknowledge this revision.
     Acknowledged(Revision),
 }
 
 impl Operation {
-    /// Whether nothing more will happen by itself.
+    /// Whether the operation has ended.
     pub fn has_ended(&self) -> bool {
         self.ended.is_some()
     }
 
-    /// What it is in the middle of and why that is not turned back, if it is not: what was dropped is gone, and what was
-    /// published is in use.
+    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why. A dropped database
+    /// cannot be brought back, and a published password is already in use.
     fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
         if let Some(task) = &self.task {
             return task.workflow().stays_forward(self);
@@ -228,7 +228,7 @@ impl Operation {
         }
     }
 
-    /// The step that somebody must carry out now, and which way.
+    /// The step that must run now, and whether it is being done or undone.
     pub fn open_step(&self) -> Option<(&Step, Direction)> {
         let direction = match self.status {
             Status::Running => Direction::Forward,
@@ -311,7 +311,7 @@ pub(crate) struct NewOperation {
     pub priority: Priority,
 }
 
-/// Opens an operation on a tenant that is there already; it begins when its turn comes, which may be now.
+/// Opens an operation on an existing tenant. It starts at once if it can, and is queued otherwise.
 pub(crate) fn open(
     state: &mut State,
     at: Stamp,
@@ -373,7 +373,7 @@ pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
         let steps = operation.steps.iter_mut().enumerate();
         for (index, step) in steps.filter(|(_, step)| runs_here(state, step, &operation.tenant)) {
             step.addressee = primary.clone();
-            // Under a new number, because an agent answers a known attempt from its journal.
+            // Use a new attempt number, because an agent answers a known attempt from its journal.
             if let Some(direction) = direction.filter(|_| index == operation.cursor) {
                 step.open_again(at, direction);
                 step.first_attempt += 1;
@@ -383,7 +383,7 @@ pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
     }
 }
 
-/// Changes what an operation says of itself.
+/// Changes an operation in State.
 pub(crate) fn edit(state: &mut State, id: &OperationId, edit: impl FnOnce(&mut Operation)) {
     if let Some(known) = state.operations.get(id) {
         let mut operation = Operation::clone(known);

@@ -25,29 +25,29 @@ pub struct Order {
     pub epoch: Epoch,
     pub timeout_ms: u64,
     pub not_before: Stamp,
-    /// What the tenant is to be like, where that is not yet what it says itself.
+    /// The change to make to the tenant, which the tenant's row does not show yet.
     pub wanted: Option<DesiredChange>,
-    /// The tenant's password has leaked: nobody is waited for.
+    /// The tenant's password has leaked, so the rotation does not wait for clients.
     pub leaked: bool,
-    /// Its doors are changed, also when no session that is inside may stay.
+    /// Change the HBA rules even if that disconnects every session.
     pub ends_all: bool,
 }
 
-/// What the pilot should do about one operation.
+/// What the leader should do about one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationDecision {
     /// Its step is with an agent that is alive.
     AtWork { agent: Name },
-    /// Nothing can be done but wait; this is why.
+    /// It must wait, for this reason.
     Wait(Reason),
-    /// Say that the try took too long.
+    /// Report that the attempt has timed out.
     Timeout(Timeout),
 }
 
 /// Why an operation waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The agent has not been heard.
+    /// The agent sends no heartbeats.
     AgentSilent {
         agent: Name,
         silent_ms: Option<u64>,
@@ -59,23 +59,23 @@ pub enum Reason {
         group: Name,
         problem: String,
     },
-    /// The next try is due later.
+    /// The next attempt is due later.
     Pause {
         until: Stamp,
     },
-    /// A person must look.
+    /// It is stuck, and needs an operator.
     Person,
     Approval(String),
     Acknowledged {
         behind: usize,
-        /// The first of them, each as its principal and its process.
+        /// The first few clients that are behind, each as its principal and its process.
         named: Vec<String>,
     },
     /// Another operation holds its tenant.
     Tenant {
         holder: OperationId,
     },
-    /// As many are at work as may be.
+    /// A concurrency limit is reached.
     Room(ExhaustedLimit),
 }
 
@@ -149,14 +149,14 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         epoch: group.epoch,
         timeout_ms: step.timeout_ms,
         not_before,
-        // Going back is going to what the tenant still says.
+        // An undo restores what the tenant's row still records.
         wanted: operation.wanted.clone().filter(|_| direction == Direction::Forward),
         leaked: is_leaked(operation),
         ends_all: operation.ends_all,
     })
 }
 
-/// Judges one operation.
+/// Decides what to do about one operation.
 pub fn decide_next(
     state: &State,
     operation: &Operation,
@@ -222,17 +222,17 @@ pub fn decide_next(
     }
     let silent_ms = liveness.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
-        // An agent that is away is not slow: its step keeps its try until it is back.
+        // An unreachable agent does not time out: the attempt stays open until the agent is back.
         return Some(OperationDecision::Wait(Reason::AgentSilent { agent: agent.clone(), silent_ms }));
     }
-    // The agent itself gives up on an attempt that it lists and that makes no progress.
+    // An attempt that reports progress is timed out by the agent itself.
     if now.millis_since(started) > step.timeout_ms && liveness.progress_of(operation).is_none() {
         return overdue();
     }
     Some(OperationDecision::AtWork { agent: agent.clone() })
 }
 
-/// What the pilot should propose now.
+/// The timeouts that the leader should propose now.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<Timeout> {
     let verdicts = state.begun_operations().filter_map(|o| decide_next(state, o, liveness, now));
     verdicts

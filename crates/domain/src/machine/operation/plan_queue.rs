@@ -7,10 +7,10 @@ use crate::machine::operation::{Load, Operation, StartOperation, waits_for_tenan
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Most that are begun in one round.
+/// The most operations that are started in one round.
 const AT_ONCE_MAX: usize = 16;
 
-/// What an operation waits for whose turn has not come; none: it is about to begin.
+/// What a queued operation waits for. `None` if it is about to start.
 pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
     if waits_for_tenant(state, operation) {
         let holder = state.holder(&operation.tenant)?.id.clone();
@@ -19,9 +19,9 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
     Load::of(state, |_| true).full(state, operation).map(Reason::Room)
 }
 
-/// Whom the pilot is to begin. The state machine begins by itself what has room; it does not know who is silent, and a
-/// region whose places are all held by servers that nobody hears would stand still. Ask only when agents have had the
-/// time to be heard.
+/// The queued operations that the leader should start. The state machine starts operations itself when there is
+/// capacity, but it does not see heartbeats, so a region would stall if unreachable servers held all of its capacity.
+/// Call this only after agents have had time to send the leader a heartbeat.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {
     if state.queued.is_empty() {
         return Vec::new();

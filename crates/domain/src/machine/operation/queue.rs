@@ -1,12 +1,12 @@
 //! The operation queue: an operation waits for its tenant, then for capacity on its server and region.
 //!
 //! ```text
-//! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(room)──► running
-//!                      └──(what it wants is not possible any more)──► undone
+//! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(capacity)──► running
+//!                      └──(its change is no longer possible)──► undone
 //! ```
 //! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of capacity.
 //!
-//! Of those that could begin the most urgent one does, and of these the oldest.
+//! Among the operations that could start, the highest priority goes first, and then the oldest.
 
 use std::collections::BTreeMap;
 
@@ -24,15 +24,15 @@ use crate::tenant::isolation::scan;
 use crate::tenant::{self, Tenant, allowlist};
 use crate::values::Name;
 
-/// Which of those that wait goes first.
+/// Decides which queued operation starts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Priority {
-    /// Somebody is in danger while it waits.
+    /// Waiting puts a tenant at risk, as with a leaked password.
     Urgent,
     /// A person asked for it.
     #[default]
     Normal,
-    /// A schedule did.
+    /// A schedule started it.
     Background,
 }
 
@@ -42,23 +42,23 @@ impl Priority {
     }
 }
 
-/// How an order takes its turn.
+/// How an operation is scheduled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchedulingOptions {
-    /// It waits when another operation holds its tenant; otherwise it is refused.
+    /// Whether it queues while another operation holds its tenant. Otherwise it is refused.
     pub queue: bool,
     pub priority: Priority,
 }
 
 impl SchedulingOptions {
-    /// Nothing was said.
+    /// Whether all options have their defaults.
     pub fn is_plain(&self) -> bool {
         *self == SchedulingOptions::default()
     }
 }
 
-/// How many operations are at work at once.
+/// How many operations may run at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
@@ -75,33 +75,33 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What they may be on one server.
+    /// The allowed values of `per_server`.
     pub const PER_SERVER: std::ops::RangeInclusive<u32> = 1..=64;
-    /// The same of a region.
+    /// The allowed values of `per_region`.
     pub const PER_REGION: std::ops::RangeInclusive<u32> = 1..=1_000;
 }
 
-/// Operations that may wait for their turn, in all.
+/// The most queued operations in the cluster.
 pub const QUEUED_MAX: usize = 10_000;
-/// Urgent ones that may wait beside them: a crowd keeps nobody in danger out.
+/// Extra queue capacity for urgent operations, so that a full queue does not keep them out.
 pub const QUEUED_URGENT_MAX: usize = 1_000;
-/// Of one tenant, behind the one that holds it.
+/// The most operations that may queue behind the one that holds a tenant.
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
 /// Operations with a shared lock, such as backups, that run on one server. They do not count towards [`Limits`].
 pub const SHARED_PER_SERVER: u32 = 4;
-/// Its tenant is gone, or is in a state in which it makes no sense any more.
+/// The reason of a queued operation whose tenant is gone, or is in a state that no longer allows it.
 pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
 
-/// An order to set the limits.
+/// Sets the concurrency limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetLimits {
     pub limits: Limits,
-    /// What they were when they were read; unset: whatever they are.
+    /// The limits that the caller read, which must still be current. `None` skips this check.
     pub instead_of: Option<Limits>,
 }
 
-/// Sets the limits, and begins what has room now. What is at work goes on.
+/// Sets the limits, and starts the operations that now fit. Running operations continue.
 pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Change, Refusal> {
     let Limits { per_server, per_region } = order.limits;
     for (field, got, may_be) in
@@ -125,14 +125,14 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
     Ok(Change::of("operations/limits".to_owned()))
 }
 
-/// The pilot's word that an operation need not wait: whoever it waits for in its region is not heard.
+/// The leader's command to start an operation that waits only for operations on unreachable servers in its region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartOperation {
     pub operation: OperationId,
 }
 
-/// Begins it if it has its tenant and its server has room, whatever else is at work in its region.
+/// Starts the operation if it holds its tenant and its server has capacity, ignoring the region's limit.
 pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result<Change, Refusal> {
     let known = state.operations.get(&order.operation);
     let Some(operation) = known.filter(|o| o.status == Status::Queued).map(|o| Operation::clone(o)) else {
@@ -149,7 +149,7 @@ pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result
     Ok(change)
 }
 
-/// Whether an order may have its tenant now: false when it is to wait behind what holds it.
+/// Whether a new operation can hold its tenant now. False if it must queue behind the current holder.
 pub(crate) fn is_free(
     state: &State,
     tenant: &Tenant,
@@ -164,7 +164,7 @@ pub(crate) fn is_free(
     check_queue_capacity(state, &tenant.id).map(|()| false)
 }
 
-/// Refuses one more queued operation of a tenant that has as many as it may.
+/// Refuses a new operation if its tenant's queue is full.
 pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     if queued_of(state, tenant).count() >= QUEUED_PER_TENANT_MAX {
         return Err(Refusal::QueueFull { of: format!("tenant {tenant}"), max: QUEUED_PER_TENANT_MAX });
@@ -172,7 +172,7 @@ pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(
     Ok(())
 }
 
-/// Writes a new operation down, and begins it if it is its turn. Nobody who waited can begin because it came.
+/// Stores a new operation, and starts it if it can run. Adding one never lets a queued operation start.
 pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
     if !waits_for_tenant(state, &operation) {
         if Load::of(state, |_| true).full(state, &operation).is_none() {
@@ -205,7 +205,7 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     found.map(|operation| operation.id.clone())
 }
 
-/// What waits before a more urgent one is as urgent as that.
+/// Raises the priority of the queued operation that holds a tenant to that of a more urgent one waiting behind it.
 fn pass_on(state: &mut State, behind: &Operation) {
     let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
     if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
@@ -213,7 +213,7 @@ fn pass_on(state: &mut State, behind: &Operation) {
     }
 }
 
-/// What waits for its turn is urgent now.
+/// Makes a queued operation urgent.
 pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> Change {
     operation.priority = Priority::Urgent;
     operation.modified = state.revision.next();
@@ -225,7 +225,7 @@ pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> C
     change
 }
 
-/// Something of this tenant's holds no place any more: on to whoever waits for it.
+/// Starts the queued operations that can run now that one of this tenant's has released its locks or capacity.
 pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     if state.queued.is_empty() {
         return;
@@ -234,12 +234,12 @@ pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     begin_ready(state, at);
 }
 
-/// Those of a tenant that wait for their turn, the next one first.
+/// A tenant's queued operations, the next one first.
 pub(crate) fn queued_of<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = &'a Operation> {
     state.queued_operations().filter(move |o| &o.tenant == tenant)
 }
 
-/// Gives a tenant that nobody holds to the next one of its own. What is not possible any more ends.
+/// Gives a free tenant to its next queued operation. Operations that are no longer possible are ended.
 fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     loop {
         let known = state.tenants.get(tenant);
@@ -265,7 +265,7 @@ fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     }
 }
 
-/// The operation has its tenant, if that still makes sense.
+/// Gives the tenant to the operation, if the operation is still possible.
 fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
     if let Some(task) = &operation.task {
         return task::hold(state, at, &operation.tenant, &operation.id, task);
@@ -280,13 +280,13 @@ fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refus
         Kind::Scan => scan::hold(tenant, &operation.id),
         Kind::Allow => allowlist::hold(tenant, &operation.id),
         Kind::Rotate => rotate::hold(tenant, &operation.id, operation.wanted.as_ref()),
-        // An onboarding made its tenant, and holds it from there.
+        // An onboarding has held its tenant since creating it.
         _ => Ok(()),
     });
     held.map(drop)
 }
 
-/// Nothing of it was begun, so there is nothing to take back.
+/// Ends an operation that never started, and so has nothing to undo.
 fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     operation.status = Status::Undone;
     operation.ended = Some(at);
@@ -297,10 +297,10 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     state.store_operation(operation);
 }
 
-/// Ends what waited in a copy that a registry was restored from: it may have been called off behind the copy, and
-/// nobody would have to be asked. What made its tenant goes on, and so does what only looks, mends or changes back.
+/// Ends operations after a registry restore. A queued one may have been cancelled after the snapshot, so it must be
+/// requested again. It stays queued only if it already holds its tenant and is not an offboarding.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
-    // It may have finished after the copy was made. Repeating or undoing its steps would then replace live data.
+    // A task may have finished after the snapshot. Repeating or undoing its steps would then replace live data.
     let why = "it was open in the backup that the registry was restored from; check its tenant";
     let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
     report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
@@ -320,19 +320,19 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     }
 }
 
-/// Where an operation works.
+/// The server and the region that an operation runs in.
 fn location<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
     let group = operation.group(state).ok()?;
     Some((&group.primary, &group.region))
 }
 
-/// Whether others must wait for it. Who waits for people or for clients may do so for days.
+/// Whether an operation counts towards the limits. One that waits for a person or for clients does not: that can take days.
 pub(crate) fn is_at_work(operation: &Operation) -> bool {
     let step = operation.open_step().map(|(step, _)| step.goal);
     step.is_some_and(|goal| goal != Goal::DrainClients) && !online::is_following(operation)
 }
 
-/// How many are at work on each server and in each region.
+/// The number of running operations on each server and in each region.
 #[derive(Default)]
 pub(crate) struct Load<'a> {
     servers: BTreeMap<&'a Name, u32>,
@@ -344,7 +344,7 @@ pub(crate) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Of those that count.
+    /// Counts the running operations. `counts` selects the servers whose operations count towards their region's limit.
     pub(crate) fn of(state: &'a State, counts: impl Fn(&Name) -> bool) -> Load<'a> {
         let mut load = Load::default();
         for operation in state.begun_operations() {
@@ -356,7 +356,7 @@ impl<'a> Load<'a> {
         load
     }
 
-    /// One more.
+    /// Counts one more operation.
     pub(crate) fn add(&mut self, state: &'a State, operation: &Operation, counts: impl Fn(&Name) -> bool) {
         self.lock_database(operation);
         match location(state, operation) {
@@ -377,7 +377,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// What an operation that holds its tenant has to wait for; none: nothing.
+    /// The limit that keeps an operation that holds its tenant from starting. `None` if it can start.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
         let lock = operation.kind.lock();
         if let Some(user) = self.databases.get(&operation.tenant).filter(|_| operation.kind.locks_database())
@@ -401,7 +401,7 @@ impl<'a> Load<'a> {
         is_full.then(|| ExhaustedLimit::Server(server.clone()))
     }
 
-    /// Whether anything could begin anywhere.
+    /// Whether any server has capacity for another operation.
     fn has_capacity(&self, state: &'a State) -> bool {
         let mut groups = state.groups.values();
         state.groups.is_empty()
@@ -418,22 +418,22 @@ impl<'a> Load<'a> {
     }
 }
 
-/// What has as many at work as it may.
+/// A concurrency limit that has been reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExhaustedLimit {
     Server(Name),
     Region(Name),
-    /// This operation has the tenant's database.
+    /// This operation is using the tenant's database.
     Database(OperationId),
 }
 
-/// Whether the operation that holds a tenant is begun.
+/// Whether the operation that holds a tenant has started.
 pub(crate) fn is_begun(state: &State, tenant: &TenantId) -> bool {
     let is_held = state.tenants.get(tenant).is_some_and(|tenant| tenant.operation.is_some());
     is_held && state.holder(tenant).is_none_or(|holder| holder.status != Status::Queued)
 }
 
-/// Whether it has its tenant.
+/// Whether the operation holds its tenant.
 pub(super) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
     let tenant = state.tenants.get(&operation.tenant);
     tenant.is_some_and(|tenant| tenant.operation.as_ref() == Some(&operation.id))
@@ -444,13 +444,13 @@ pub(crate) fn waits_for_tenant(state: &State, operation: &Operation) -> bool {
     operation.kind.lock() != Lock::Shared && !holds_its_tenant(state, operation)
 }
 
-/// Begins all that have their tenant and room, in one pass.
+/// Starts, in one pass, every queued operation that holds its tenant and fits the limits.
 fn begin_ready(state: &mut State, at: Stamp) {
     let mut load = Load::of(state, |_| true);
     let mut ready = Vec::new();
     let mut has_capacity = load.has_capacity(state);
     for operation in state.queued_operations() {
-        // Thousands may wait, and this is asked whenever one has ended.
+        // Return early: thousands may be queued, and this runs whenever an operation ends.
         if !has_capacity {
             break;
         }
@@ -465,14 +465,14 @@ fn begin_ready(state: &mut State, at: Stamp) {
     }
 }
 
-/// Its turn has come. From here on nobody is sent to a tenant that is taken out.
+/// Starts an operation. A tenant that is being offboarded stops resolving at this point.
 fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
     other_operations::keep_on_source(state, &mut operation);
     executor::assign(state, &mut operation);
     task::begin(state, &mut operation);
     if operation.kind == Kind::Offboard {
         deleted::remember_status(state, &operation.tenant);
-        // It is there: the operation holds it.
+        // This cannot fail: the operation holds the tenant, so it exists.
         let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);
     }
     operation.status = Status::Running;

@@ -16,7 +16,7 @@ use crate::tenant::credential::rotate;
 use crate::tenant::{self, allowlist};
 use crate::values::Name;
 
-/// An agent's word on one try at one step.
+/// An agent's report of one attempt at one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -36,31 +36,31 @@ pub struct Report {
     pub result: Option<StepResult>,
 }
 
-/// How a try ended.
+/// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done,
     AlreadyTrue,
-    /// It may work another time.
+    /// It failed, and another attempt may succeed.
     Retry,
-    /// It will not.
+    /// It failed permanently.
     Failed,
 }
 
-/// Tries before a step counts as failed.
+/// The most attempts before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
-/// The same while an external server is lost or read-only. They last 40 s, in which its agent notices the outage; after
-/// that no attempt counts.
+/// The most attempts while an external server is lost or read-only. They take 40 s, enough for the agent to report the
+/// outage. After that report, attempts are not counted.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
-/// Tries before a person must look at what cannot be taken back.
+/// The most attempts at an undo, or at a step that cannot be undone, before the operation is stuck.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
-/// Lines of proof kept of one step, and their length.
+/// The most lines of proof that are kept for one step.
 pub const PROOF_LINES_MAX: usize = 64;
 /// The reason of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
 /// The reason of a background operation that gave way to another one.
 pub const PREEMPTED: &str = "PREEMPTED";
-/// How the detail of a stuck one begins.
+/// The prefix of a stuck operation's detail.
 const WAITS: &str = "waits for a person: ";
 /// The longest line of proof or error kept.
 pub const LINE_BYTES_MAX: usize = 400;
@@ -73,7 +73,7 @@ pub fn is_counted(state: &State, report: &Report) -> bool {
     operation.is_some_and(|operation| matches!(already_counted(operation, report), Ok(Some(_))))
 }
 
-/// Moves the operation on. A report that was counted already changes nothing; one of an older try is fenced.
+/// Advances the operation. A repeated report changes nothing, and a report of an older attempt is refused.
 pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
     let mut operation = find(state, &report.operation)?;
     if let Some(counted) = already_counted(&operation, &report)? {
@@ -96,7 +96,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     if report.epoch != group.epoch {
         return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
     }
-    // A switchover or an external server's outage interrupts steps, which is not their failure.
+    // An attempt that a switchover or an external server's outage interrupted does not count as failed.
     let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
     if !is_success && state.is_server_unusable(&group.name) {
         return Err(Refusal::Fenced(format!(
@@ -115,7 +115,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     let index = operation.cursor;
     let step = &mut operation.steps[index];
     if step.goal == Goal::FollowChanges && direction == Direction::Forward {
-        // Days of attempts would leave no room for the proof of the last one.
+        // This step can retry for days. Keep only the last attempt's proof, so that it fits.
         step.proof.clear();
     }
     step.proof.extend(report.proof.iter().map(|line| clip(line)));
@@ -164,7 +164,7 @@ fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
     advance(state, at, operation)
 }
 
-/// The pilot's word that a try took too long.
+/// The leader's report that an attempt has timed out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeout {
@@ -174,7 +174,7 @@ pub struct Timeout {
     pub direction: Direction,
 }
 
-/// Counts the try as one that may work another time.
+/// Treats the attempt as a failure that may be retried.
 pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, Refusal> {
     let mut operation = find(state, &order.operation)?;
     let here = operation.open_step().map(|(step, direction)| (operation.cursor, step.attempt, direction));
@@ -212,7 +212,7 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     Ok(store(state, at, operation))
 }
 
-/// Ends the pause of an online move that has had its time, whatever the state of its groups.
+/// Ends the pause of an online move that has timed out, whatever the state of its groups.
 fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
     if supervise::is_finish_late(&operation, at) {
         let index = operation.cursor;
@@ -225,7 +225,7 @@ fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<C
     Ok(store(state, at, operation))
 }
 
-/// An order to turn an operation back.
+/// Cancels an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cancel {
@@ -233,8 +233,8 @@ pub struct Cancel {
     pub reason: String,
 }
 
-/// Undoes what has been done; of a stuck one, tries to undo it once more.
-/// Offboarding cannot be taken back: the data is going.
+/// Undoes the operation's steps. For a stuck operation, tries the undo again. An offboarding that has begun to delete
+/// data cannot be cancelled.
 pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Refusal> {
     let mut operation = find(state, &order.operation)?;
     if operation.has_ended() {
@@ -290,7 +290,7 @@ pub(crate) fn abandon(state: &mut State, at: Stamp, why: &str, which: impl Fn(&O
     }
 }
 
-/// An order to try again what a person has looked at.
+/// Retries a stuck operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retry {
@@ -298,7 +298,7 @@ pub struct Retry {
     pub reason: String,
 }
 
-/// Opens the step that a stuck operation stands at once more, with all its tries, the way it was going.
+/// Reopens a stuck operation's current step, in the same direction and with a fresh set of attempts.
 pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refusal> {
     let mut operation = find(state, &order.operation)?;
     if operation.has_ended() {
@@ -351,7 +351,7 @@ pub(crate) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
     change
 }
 
-/// A report is said again when its answer was lost: the second one changes nothing.
+/// Detects a repeated report, which changes nothing. An agent repeats a report when the reply was lost.
 fn already_counted(operation: &Operation, report: &Report) -> Result<Option<Change>, Refusal> {
     let Some(step) = operation.steps.get(report.step as usize) else {
         return Err(Refusal::Fenced(format!("operation {} has no step {}", operation.id, report.step)));
@@ -366,7 +366,7 @@ fn already_counted(operation: &Operation, report: &Report) -> Result<Option<Chan
     Ok((behind || older || operation.has_ended()).then(Change::none))
 }
 
-/// The step at the cursor is done: on to the next, in whichever direction.
+/// Moves to the next step, in the operation's direction, after the current one is done.
 pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let index = operation.cursor;
     operation.steps[index].ended = Some(at);
@@ -389,7 +389,7 @@ pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
     Ok(())
 }
 
-/// Carries out a step of the state machine's own.
+/// Runs a step that is assigned to the state machine itself.
 fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     match operation.steps[operation.cursor].goal {
         Goal::Activate => state.set_status(&operation.tenant, at, tenant::Status::Active),
@@ -399,7 +399,7 @@ fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(),
         }
         Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
         Goal::PublishCredential => rotate::publish(state, at, operation),
-        // Every other goal is an agent's; `steps` addresses it so.
+        // `steps` assigns every other goal to an agent.
         _ => Ok(()),
     }
 }
@@ -440,7 +440,7 @@ fn is_outage(code: &str) -> bool {
         || code.starts_with("57P")
 }
 
-/// The step will not work: forwards that means back, backwards (and for what cannot go back) a person.
+/// Handles a step's permanent failure. The operation is undone, or gets stuck if it is already undoing or cannot be undone.
 fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let index = operation.cursor;
     let workflow = operation.task.as_ref().map(|task| task.workflow());
@@ -478,7 +478,7 @@ fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) 
     begin_undo(state, at, operation)
 }
 
-/// Turns at the cursor: that step may be half done, so it is undone too.
+/// Starts the undo at the current step, which may be half done.
 fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     operation.status = Status::Undoing;
     operation.wait = None;
@@ -486,7 +486,8 @@ fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
     walk_back(state, at, operation, from)
 }
 
-/// Opens the nearest step before `from` that leaves something; when there is none, absence is to be proved.
+/// Starts undoing the nearest step before `from` that needs it. If there is none, the operation ends, after proving
+/// that nothing is left of a tenant that it created.
 fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usize) -> Result<(), Refusal> {
     let proved = operation
         .steps
@@ -525,7 +526,7 @@ pub(crate) fn end(state: &mut State, at: Stamp, operation: &mut Operation, statu
     operation.ended = Some(at);
     operation.locks.clear();
     if operation.kind == Kind::Rotate {
-        // What was taken back is not kept, sealed as it is.
+        // Drop the password of an undone rotation, even though it is encrypted.
         operation.wanted = None;
     }
     task::ended(state, at, operation);

@@ -13,11 +13,11 @@ pub struct Step {
     pub goal: Goal,
     pub addressee: StepAssignee,
     pub state: StepState,
-    /// Number of the try at work. With the direction it names one try for ever: it is never used again.
+    /// The number of the current attempt. Together with the direction it is unique: it is never reused.
     pub attempt: u32,
-    /// Number of the first try since the step was opened.
+    /// The number of the first attempt since the step was opened.
     pub first_attempt: u32,
-    /// Highest number of a try back; undoing a second time goes on from here.
+    /// The highest number of an undo attempt. A second undo continues from it.
     pub tried_back: u32,
     pub started: Option<Stamp>,
     pub ended: Option<Stamp>,
@@ -29,7 +29,7 @@ pub struct Step {
     pub executor: Executor,
 }
 
-/// What shall be true.
+/// The condition that a step makes true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
     CreateRoles,
@@ -44,19 +44,19 @@ pub enum Goal {
     DropRoles,
     ProveAbsence,
     Release,
-    /// Nothing that an audit finds keeps the tenant from being let in.
+    /// No isolation finding prevents admitting the tenant.
     Audit,
-    /// The doors are open to whom the operation wants, and shut for everybody else.
+    /// The HBA rules admit only the new allowlist.
     ChangeDoors,
-    /// The tenant's own list is the one that was wanted.
+    /// The tenant's row has the new allowlist.
     KeepDoors,
-    /// The login that is not in use lets in with the next password.
+    /// The unused login accepts the next password.
     PrepareLogin,
-    /// The next password is the one in force.
+    /// The next password is the current one.
     PublishCredential,
-    /// Nobody holds an earlier password, or the grace is over.
+    /// No client holds an earlier password, or the grace period is over.
     DrainClients,
-    /// The former login lets nobody in, and nobody is inside with it.
+    /// The former login is disabled and has no sessions.
     RetireLogin,
     /// The backup is in its store, and was read back.
     TakeBackup,
@@ -64,7 +64,7 @@ pub enum Goal {
     DeleteBackups,
     /// A side database is loaded and verified.
     LoadDatabase,
-    /// A side database is the tenant's own, and the former one is kept.
+    /// A side database has replaced the tenant's database, and the former one is kept.
     SwapDatabase,
     DropSideDatabase,
     /// The operation's actor has received a dump.
@@ -161,7 +161,7 @@ impl Goal {
         Goal::Maintain,
     ];
 
-    /// Its name on the wire and on the operator's screen.
+    /// Its name in the protocol and in the CLI's output.
     pub fn as_str(self) -> &'static str {
         match self {
             Goal::CreateRoles => "create_roles",
@@ -213,7 +213,7 @@ impl Goal {
         }
     }
 
-    /// Whether going back over it leaves something to take away.
+    /// Whether the step has an effect that an undo must reverse.
     pub fn leaves_something(self) -> bool {
         matches!(
             self,
@@ -242,7 +242,7 @@ impl Goal {
         )
     }
 
-    /// Whether it came after the first release, so that an agent lists it in its facts if it supports it.
+    /// Whether the goal was added after the first release, so that an agent must report that it supports it.
     pub fn must_be_announced(self) -> bool {
         self as usize > Goal::RetireLogin as usize && !self.is_registrys()
     }
@@ -269,7 +269,7 @@ impl Goal {
     fn timeout_ms(self) -> u64 {
         match self {
             Goal::Migrate | Goal::Seed => 600_000,
-            // One statement, such as an index build, shows no progress.
+            // A single statement, such as an index build, can run for hours without reporting progress.
             Goal::ChangeSchema | Goal::RunCommand => 24 * 3_600_000,
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
@@ -287,13 +287,13 @@ impl Goal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum StepAssignee {
-    /// The state machine itself: done in the same change that reaches it.
+    /// The state machine itself, which completes the step in the change that reaches it.
     Registry,
     /// The agent of a member.
     Agent(Name),
 }
 
-/// Where a step stands.
+/// The state of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepState {
     Waiting,
@@ -312,7 +312,7 @@ pub enum Direction {
 }
 
 impl Step {
-    /// A step that nobody has begun.
+    /// A step that has not started.
     pub fn new(goal: Goal, addressee: StepAssignee) -> Step {
         Step {
             goal,
@@ -330,7 +330,7 @@ impl Step {
         }
     }
 
-    /// Begins the first try forwards.
+    /// Begins the first forward attempt.
     pub fn open(&mut self, at: Stamp) {
         self.state = StepState::Open;
         self.attempt = 1;
@@ -339,7 +339,7 @@ impl Step {
         self.ended = None;
     }
 
-    /// Begins the next try, in the direction it goes.
+    /// Begins the next attempt in the given direction.
     pub fn open_again(&mut self, at: Stamp, direction: Direction) {
         self.attempt += 1;
         if direction == Direction::Undo {
@@ -348,7 +348,7 @@ impl Step {
         self.started = Some(at);
     }
 
-    /// Begins the next try forwards, as if it were the first.
+    /// Begins the next forward attempt, and resets the count of attempts.
     pub fn reopen(&mut self, at: Stamp) {
         self.state = StepState::Open;
         self.attempt += 1;
@@ -357,12 +357,12 @@ impl Step {
         self.ended = None;
     }
 
-    /// How many tries were made since the step was opened.
+    /// The number of attempts since the step was opened.
     pub fn tries(&self) -> u32 {
         self.attempt + 1 - self.first_attempt
     }
 
-    /// Begins to take it back, with a number that no earlier try had.
+    /// Begins the undo, with an attempt number that has not been used.
     pub fn open_undo(&mut self, at: Stamp) {
         self.state = StepState::Undoing;
         self.attempt = self.tried_back + 1;

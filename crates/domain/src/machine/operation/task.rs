@@ -90,17 +90,17 @@ macro_rules! with_workflow {
     };
 }
 
-/// What the engine asks of a kind of operation. In the hooks, `operation.task` may be `None`: it is `self`.
+/// The hooks that a kind of operation implements. In a hook, `self` is the task, and `operation.task` may be `None`.
 pub(crate) trait Workflow {
-    /// Whether it can run. Asked when it is requested, and again when another operation releases its tenant.
+    /// Checks that the task can run. Called when it is requested, and again when another operation releases its tenant.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         state.tenant(tenant)?.check_has_database()
     }
 
-    /// It leaves the queue.
+    /// Called when the operation leaves the queue.
     fn begin(&mut self, _state: &State, _tenant: &TenantId) {}
 
-    /// The step at the cursor has succeeded, forwards or as an undo. Also carries out the registry's own steps.
+    /// Called when the current step or its undo has succeeded. Also runs the registry's own steps.
     fn step_done(
         &mut self,
         _state: &mut State,
@@ -111,7 +111,7 @@ pub(crate) trait Workflow {
         Ok(())
     }
 
-    /// Asked after `step_done`, of a step that went forwards. Here `operation.task` is set.
+    /// Called after `step_done` for a forward step. Here `operation.task` is set.
     fn next(&self, _state: &State, _operation: &Operation) -> Next {
         Next::Advance
     }
@@ -121,7 +121,7 @@ pub(crate) trait Workflow {
         None
     }
 
-    /// If the operation goes on although its open step has failed: what the user must know of that.
+    /// The warning for the user, if the operation should continue although its open step has failed.
     fn failure_warning(&self, _operation: &Operation) -> Option<&'static str> {
         None
     }
@@ -131,7 +131,7 @@ pub(crate) trait Workflow {
         false
     }
 
-    /// It has ended, and its tenant is not released yet. The status is `Stuck` if it was abandoned, outcome unknown.
+    /// Called when the operation has ended, before its tenant is released. The status is `Stuck` if it was abandoned.
     fn ended(&self, _state: &mut State, _at: Stamp, _operation: &Operation) {}
 
     /// Whether the undo of this step is left out, because that of an earlier step covers it.
@@ -139,7 +139,7 @@ pub(crate) trait Workflow {
         false
     }
 
-    /// If it cannot be undone any more: what the tenant is in the middle of, and why.
+    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why.
     fn stays_forward(&self, _operation: &Operation) -> Option<(&'static str, &'static str)> {
         None
     }
@@ -171,7 +171,7 @@ pub(crate) struct NewTask {
     pub kind: Kind,
     pub tenant: TenantId,
     pub task: Task,
-    /// The first one is an agent's.
+    /// The first step must be one that an agent runs.
     pub steps: Vec<(Goal, Executor)>,
     /// An operation with a shared lock always queues.
     pub turn: SchedulingOptions,
@@ -280,7 +280,7 @@ pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
     if let Some(task) = &operation.task {
         task.workflow().ended(state, at, operation);
     }
-    // Masking rules can take megabytes, and State holds many ended operations. A node of release 0.2 keeps them.
+    // Drop masking rules: they can take megabytes, and State holds many ended operations. Release 0.2 keeps them.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3
         && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
         | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()

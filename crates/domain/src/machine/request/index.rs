@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use super::RequestRecord;
 
-/// By principal and request id.
+/// A saved result, ordered by principal and request id.
 #[derive(Clone, Debug)]
 pub(super) struct ByOwner(pub(super) Arc<RequestRecord>);
 
-/// By stamp; of one stamp by principal and request id.
+/// A saved result, ordered by timestamp, then by principal and request id.
 #[derive(Clone, Debug)]
 pub(super) struct ByTime(pub(super) Arc<RequestRecord>);
 
-/// The order of principal and request id. Neighbours are mostly of one principal, whose name is long and held once.
+/// Orders by principal and request id. Neighbours usually share one long principal string, so pointers are compared first.
 pub(super) fn by_owner(one: (&str, &str), other: (&str, &str)) -> Ordering {
     match std::ptr::eq(one.0, other.0) {
         true => one.1.cmp(other.1),
@@ -22,7 +22,7 @@ pub(super) fn by_owner(one: (&str, &str), other: (&str, &str)) -> Ordering {
     }
 }
 
-/// What an answer is looked for by, without making one.
+/// A key for looking up a saved result without constructing one.
 pub(super) trait LookupKey {
     fn owner(&self) -> (&str, &str);
 }
@@ -84,7 +84,7 @@ impl Ord for ByTime {
     }
 }
 
-/// A place in the order, and nothing else.
+/// Implements equality and partial ordering from `Ord`, so that only the index key is compared.
 macro_rules! place {
     ($name:ident) => {
         impl PartialOrd for $name {

@@ -16,16 +16,16 @@ use crate::machine::refusal::Refusal;
 use index::{ByOwner, ByTime, LookupKey};
 pub(crate) use rows::{AnswerRow, RequestsBuilder};
 
-/// How long an answer is remembered.
+/// How long a result is saved.
 pub const REMEMBER_MS: u64 = 24 * 3_600_000;
-/// Answers remembered for one principal.
+/// The most saved results of one principal.
 pub const PER_PRINCIPAL_MAX: u32 = 100_000;
-/// Answers remembered in all.
+/// The most saved results in the cluster.
 pub const ALL_MAX: usize = 1_000_000;
-/// Old answers dropped with each command, so that no single one pays for many.
+/// The most expired results that one command drops, which bounds the work per command.
 const SWEEP_MAX: usize = 64;
 
-/// A request's id, and the hash of what it asked.
+/// A request's id, and the hash of its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Key {
@@ -34,17 +34,17 @@ pub struct Key {
     pub hash: Hash,
 }
 
-/// What was answered.
+/// The saved result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedResult {
     pub hash: Hash,
-    /// Refusals are rare, and take more room than answers.
+    /// A refusal is boxed, because it is rare and larger than an answer.
     pub outcome: Result<Answer, Box<Refusal>>,
     pub revision: Revision,
 }
 
-/// One answer, with whom it was given to and when.
+/// A saved result, with its principal and its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RequestRecord {
     principal: Arc<str>,
@@ -53,8 +53,8 @@ struct RequestRecord {
     remembered: SavedResult,
 }
 
-/// The table of answers. Both orders share the answers themselves: a tree copies an element's neighbours with each
-/// change, and a pointer is little to copy.
+/// The table of saved results. Both indexes hold pointers to the same records, because a persistent tree copies an
+/// element's neighbours with each change, and pointers are cheap to copy.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
     answers: OrdSet<ByOwner>,
@@ -62,7 +62,7 @@ pub struct Requests {
     counts: OrdMap<Arc<str>, u32>,
 }
 
-/// Two tables are the same when their answers are; the orders only say where each has its place.
+/// Compares the full records, because the indexes' own equality compares only keys.
 impl PartialEq for Requests {
     fn eq(&self, other: &Requests) -> bool {
         let same = |(one, other): (&ByOwner, &ByOwner)| Arc::ptr_eq(&one.0, &other.0) || one.0 == other.0;
@@ -75,7 +75,7 @@ impl PartialEq for Requests {
 impl Eq for Requests {}
 
 impl Requests {
-    /// The answer given before to this very request, if there is one. Another request under its id is refused.
+    /// The saved result of this request, if there is one. A different request with the same id is refused.
     pub fn recall(&self, principal: &str, key: &Key) -> Option<Result<&SavedResult, Refusal>> {
         let (principal, _) = self.counts.get_key_value(principal)?;
         let lookup_key: &dyn LookupKey = &(&**principal, key.id.as_str());
@@ -83,7 +83,7 @@ impl Requests {
         Some(if known.hash == key.hash { Ok(known) } else { Err(Refusal::RequestIdReused) })
     }
 
-    /// Refuses when the table is full; nothing is evicted before its time.
+    /// Refuses when the table is full. Results are never evicted early.
     pub fn check_capacity(&self, principal: &str) -> Result<(), Refusal> {
         let held = self.counts.get(principal).copied().unwrap_or(0);
         if held >= PER_PRINCIPAL_MAX || self.answers.len() >= ALL_MAX {
@@ -92,7 +92,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Writes an answer down.
+    /// Saves a result.
     pub fn remember(&mut self, at: Stamp, principal: &str, key: &Key, remembered: SavedResult) {
         let answered = Arc::new(RequestRecord {
             principal: count(&mut self.counts, principal),
@@ -104,7 +104,7 @@ impl Requests {
         self.answers.insert(ByOwner(answered));
     }
 
-    /// Forgets what is older than a day, a few at a time.
+    /// Drops results that are older than a day, a few at a time.
     pub fn sweep(&mut self, now: Stamp) {
         for _ in 0..SWEEP_MAX {
             let Some(ByTime(oldest)) = self.by_time.get_min().cloned() else {
@@ -124,18 +124,18 @@ impl Requests {
         }
     }
 
-    /// How many answers are held.
+    /// The number of saved results.
     pub fn len(&self) -> usize {
         self.answers.len()
     }
 
-    /// Whether none is held.
+    /// Whether there are no saved results.
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()
     }
 }
 
-/// Counts one more answer of a principal, and gives the one text that all of them share.
+/// Counts one more result for a principal, and returns the name string that all its results share.
 fn count(counts: &mut OrdMap<Arc<str>, u32>, principal: &str) -> Arc<str> {
     if let Some((known, held)) = counts.get_key_value_mut(principal) {
         *held += 1;

@@ -16,7 +16,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::packed::fill;
 use crate::machine::state::pieces::InvalidPieces;
 
-/// Request id, when it was answered, the hash of what it asked, the answer, and its revision.
+/// Request id, time of the answer, hash of the request, the answer, and its revision.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AnswerRow<'a>(
     Cow<'a, RequestId>,
@@ -27,7 +27,7 @@ pub(crate) struct AnswerRow<'a>(
 );
 
 impl Requests {
-    /// Each principal with what it was answered.
+    /// Each principal with its saved results.
     pub(crate) fn by_principal(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = AnswerRow<'_>>)> {
         self.counts.keys().map(|principal| {
             let first: &dyn LookupKey = &(&**principal, "");
@@ -46,7 +46,7 @@ impl RequestRecord {
     }
 }
 
-/// The table while its rows come.
+/// Builds the table from its rows.
 #[derive(Default)]
 pub(crate) struct RequestsBuilder {
     answers: Vec<ByOwner>,
@@ -71,7 +71,7 @@ impl RequestsBuilder {
         if !answers.is_sorted_by(|one, next| one < next) {
             return Err(InvalidPieces("its answers are out of order"));
         }
-        // Those of one stamp stay in the order of their owners.
+        // Results with the same timestamp stay ordered by owner.
         let mut times: Vec<(Stamp, usize)> = answers.iter().map(|answer| answer.0.at).zip(0..).collect();
         times.sort_unstable();
         Ok(Requests {

@@ -49,7 +49,7 @@ impl Serialize for Times<'_> {
     }
 }
 
-/// The table as it is read. The texts of its second order are only looked up, so they stay where they lie.
+/// The table as it is deserialized. The strings of the time index are only used for lookups, so they are borrowed.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored<'a> {
@@ -69,7 +69,7 @@ struct Time<'a>(Stamp, #[serde(borrow)] Cow<'a, str>, #[serde(borrow)] Cow<'a, s
 impl<'de> Deserialize<'de> for Requests {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Requests, D::Error> {
         let Stored { answers, by_time, counts } = Stored::deserialize(from)?;
-        // One text for all that a principal has asked.
+        // All results of a principal share one string for its name.
         let shared = |principal: &str| {
             let known = counts.get_key_value(principal).map(|(known, _)| known);
             known.ok_or_else(|| D::Error::custom("a request is remembered of a principal who has none"))
@@ -119,7 +119,7 @@ mod tests {
 
     type Owner = (Arc<str>, RequestId);
 
-    /// The layout that was released.
+    /// The format that releases have written.
     #[derive(Serialize)]
     #[serde(rename = "Requests")]
     struct Released {
@@ -136,7 +136,7 @@ mod tests {
         SavedResult { hash: digest::of(&number), outcome: Ok(Answer::Done), revision: Revision(number) }
     }
 
-    /// The same answers, in the table and as they were released.
+    /// The same results, as a table and in the released format.
     fn both(count: u64) -> (Requests, Released) {
         let mut requests = Requests::default();
         let mut released = Released { answers: OrdMap::new(), by_time: OrdSet::new(), counts: OrdMap::new() };
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_stored_and_hashed_as_it_was_released() {
+    fn bytes_and_hash_match_the_released_format() {
         let (requests, released) = both(200);
         let bytes = rmp_serde::to_vec_named(&requests).unwrap();
         assert_eq!(bytes, rmp_serde::to_vec_named(&released).unwrap());
@@ -162,11 +162,11 @@ mod tests {
         let mut other = both(199).0;
         assert_ne!(other, requests);
         other.remember(Stamp(66), "bo", &key(199), remembered(7));
-        assert_ne!(other, requests, "the same places, and another answer");
+        assert_ne!(other, requests, "the keys are equal, but one result differs");
     }
 
     #[test]
-    fn both_orders_hold_the_same_answers_or_it_is_not_read() {
+    fn a_table_whose_indexes_disagree_is_rejected() {
         for odd in ["answers", "by_time"] {
             let mut released = both(5).1;
             match odd {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_swept_leaves_every_order() {
+    fn sweep_removes_results_from_both_indexes() {
         let (mut requests, _) = both(50);
         requests.sweep(Stamp(REMEMBER_MS + 3));
         assert_eq!(requests.len(), 50 - 12);

@@ -44,22 +44,22 @@ pub struct State {
     pub next_node: NodeId,
     pub regions: OrdMap<Name, Region>,
     pub groups: OrdMap<Name, Group>,
-    /// Shared, as operations are: a map copies its neighbours with each change.
+    /// Tenants, like operations, are behind an `Arc`, because the map copies an entry's neighbours with each change.
     #[serde(deserialize_with = "packed::tenants")]
     pub tenants: OrdMap<TenantId, Arc<Tenant>>,
-    /// Ids that were used and never will be again.
+    /// The ids of deleted tenants, which are never reused.
     pub tombstones: OrdMap<TenantId, Stamp>,
     #[serde(deserialize_with = "packed::map")]
     pub claims: OrdMap<Claim, TenantId>,
     /// Which databases a group holds.
     pub placed: OrdMap<Name, OrdSet<TenantId>>,
     pub operations: OrdMap<OperationId, Arc<Operation>>,
-    /// Operations that are begun and have not ended.
+    /// Operations that have started and not ended.
     pub open: OrdSet<OperationId>,
-    /// Operations whose turn has not come, in its order. Left out while there is none, as before there were turns.
+    /// Queued operations, in the order in which they start. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub queued: OrdSet<(Priority, Revision, OperationId)>,
-    /// Ended operations by when they ended; the oldest leave for the archive.
+    /// Ended operations, ordered by end time. The oldest are moved to the archive.
     pub ended: OrdSet<(Stamp, OperationId)>,
     pub principals: OrdMap<String, Principal>,
     pub tokens: OrdMap<TokenId, JoinToken>,
@@ -67,19 +67,19 @@ pub struct State {
     /// Last record of each audit shard.
     #[serde(deserialize_with = "packed::map")]
     pub heads: OrdMap<Arc<str>, Head>,
-    /// Revisions that never were. Left out while there are none: every State before the first restore is as it was.
+    /// The ranges of revisions that restores skipped. Left out while empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaps: Vec<RevisionBump>,
-    /// What audits found, open and lately closed. Left out while there is none, as before there were any.
+    /// Isolation findings, open and recently closed. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub findings: OrdMap<FindingId, Finding>,
-    /// Who was given a tenant's password. Left out while there is nobody, as before it was written down.
+    /// The clients that received each tenant's password. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub holders: OrdMap<TenantId, Vec<CredentialHolder>>,
-    /// What somebody should know of, now and lately. Left out while there is nothing, as before there were alerts.
+    /// Alerts, open and recently resolved. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub alerts: OrdMap<AlertId, Alert>,
-    /// The webhook knows of every turn of an alert up to here.
+    /// The webhook has received every alert state change up to this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alerts_told: Option<Revision>,
     /// Pushed schema channels. Left out while empty, so that earlier states keep their hashes.
@@ -124,7 +124,7 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::group::usage::shortage::Shortage>,
-    /// Why the provider does not open the key ring, for each node where it does not. Left out while empty.
+    /// The error of each node whose provider fails to open the key ring. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub key_failures: OrdMap<NodeId, String>,
     /// The members whose agents send no heartbeats. Left out while empty.
@@ -222,19 +222,19 @@ pub struct Cluster {
     /// Since when the holders of passwords are known. Unset unless the cluster was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders_since: Option<Stamp>,
-    /// How many operations may be at work at once, where it is not as by default.
+    /// How many operations may run at once. `None` means the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Limits>,
 }
 
 impl Cluster {
-    /// How many operations may be at work at once.
+    /// How many operations may run at once.
     pub fn operation_limits(&self) -> Limits {
         self.limits.unwrap_or_default()
     }
 }
 
-/// A registry node on the roll.
+/// A node of the registry's cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
@@ -242,18 +242,18 @@ pub struct Node {
     pub api: String,
     pub peer: String,
     pub joined: Stamp,
-    /// As whom it has come back, while the others still need this id's vote.
+    /// The id under which this node has rejoined. Set while the cluster still needs the old id's vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<NodeId>,
 }
 
-/// Ended operations that stay in State.
+/// The most ended operations that stay in State.
 pub const ENDED_MAX: usize = 1_000;
 
 /// What a command touched; events and the audit record follow from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// False: the command was said before, or was true already. No revision, no record.
+    /// False if the command was a repeat or changed nothing. It then gets no revision and no audit record.
     pub happened: bool,
     pub resource: String,
     pub tenant: Option<TenantId>,
@@ -267,7 +267,7 @@ impl Change {
         Change::default()
     }
 
-    /// Something by this name changed.
+    /// The resource with this name changed.
     pub fn of(resource: String) -> Change {
         Change { happened: true, resource, ..Change::default() }
     }
@@ -306,17 +306,17 @@ impl State {
         !self.leaps.is_empty()
     }
 
-    /// The same on every node that has applied the same log.
+    /// The hash of the State. It is the same on every node that has applied the same log.
     pub fn hash(&self) -> Hash {
         self.hash_in_pieces(|| {})
     }
 
-    /// The same, for who has something to do between two pieces of it.
+    /// Like [`State::hash`], but calls `between` after each piece.
     pub fn hash_in_pieces(&self, between: fn()) -> Hash {
         digest::of_large(self, between)
     }
 
-    /// The same without what a refused entry moves, too: the clock, and the memory of having answered.
+    /// Like [`State::hash`], but without the parts that even a refused entry changes: the clock and the saved results.
     pub fn content_hash(&self) -> Hash {
         let content = State { clock: Stamp::default(), requests: Default::default(), ..self.clone() };
         content.hash()
@@ -377,8 +377,8 @@ impl State {
         self.placed.get(group).map_or(0, OrdSet::len)
     }
 
-    /// Whether a group is some tenant's own. Such a tenant is alone there, so a group that holds more is nobody's:
-    /// placing asks this of every group, and must not go through all tenants for it.
+    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast: a group with more
+    /// than one tenant cannot be dedicated, and its tenants are not read.
     pub fn has_dedicated(&self, group: &Name) -> bool {
         let only = self.placed.get(group).filter(|held| held.len() == 1);
         only.and_then(|held| self.tenants.get(held.get_min()?))
@@ -391,23 +391,23 @@ impl State {
         self.operations.get(held).map(Arc::as_ref)
     }
 
-    /// Operations that have not ended; those whose turn has not come are the last.
+    /// Operations that have not ended, with the queued ones last.
     pub fn open_operations(&self) -> impl Iterator<Item = &Operation> {
         self.begun_operations().chain(self.queued_operations())
     }
 
-    /// Operations that are begun and have not ended.
+    /// Operations that have started and not ended.
     pub fn begun_operations(&self) -> impl Iterator<Item = &Operation> {
         self.open.iter().filter_map(|id| self.operations.get(id).map(Arc::as_ref))
     }
 
-    /// Operations whose turn has not come, the next one first.
+    /// Queued operations, the next one first.
     pub fn queued_operations(&self) -> impl Iterator<Item = &Operation> {
         let known = |id| self.operations.get(id).map(Arc::as_ref);
         self.queued.iter().filter_map(move |(_, _, id)| known(id))
     }
 
-    /// Writes an operation down, among the open ones or the ended ones.
+    /// Stores an operation, and updates the indexes of queued, open and ended operations.
     pub(crate) fn store_operation(&mut self, operation: Operation) {
         let queue_key = |operation: &Operation| {
             let entered = operation.entered.unwrap_or_default();
@@ -524,9 +524,9 @@ impl State {
         .map(drop)
     }
 
-    /// The tenant's operation is over.
+    /// Releases a tenant from the operation that held it.
     pub(crate) fn free_tenant(&mut self, id: &TenantId, at: Stamp) {
-        // A tenant that left with its operation has nothing to free.
+        // The operation may have removed the tenant.
         let _ = self.edit_tenant(id, at, |tenant| {
             tenant.operation = None;
             Ok(())

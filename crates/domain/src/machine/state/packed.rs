@@ -1,7 +1,7 @@
 //! Deserializes large maps so that they take little memory.
 //!
-//! A node of a tree is split in halves when it is full. Where entries come in order, nothing comes into the left half any
-//! more, and every node stays half empty. So every other entry goes in first, and the rest fills the nodes up.
+//! A full tree node is split in half. If entries arrive in order, the left half never gets another one, so every node
+//! stays half empty. To avoid that, every second entry is inserted first, and the rest then fill the nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,10 +27,10 @@ where
     Ok(fill(pairs))
 }
 
-/// Reads the tenants. A name that many of them have is held once.
+/// Reads the tenants. A name that many of them use is allocated only once.
 pub(crate) fn tenants<'de, D: Deserializer<'de>>(from: D) -> Result<OrdMap<TenantId, Arc<Tenant>>, D::Error> {
     let mut names = NameInterner::default();
-    // Nobody else holds one that was read just now.
+    // A tenant that was just read has no other reference.
     let share = |tenant: &mut Arc<Tenant>| {
         if let Some(tenant) = Arc::get_mut(tenant) {
             names.share(tenant);
@@ -63,7 +63,7 @@ pub(crate) fn fill<T, All: Default + Extend<T>>(entries: impl IntoIterator<Item 
     all
 }
 
-/// Does something with each value as it comes.
+/// Reads a map's pairs, and calls a function on each value.
 struct Pairs<K, V, F>(F, PhantomData<(K, V)>);
 
 impl<'de, K, V, F> Visitor<'de> for Pairs<K, V, F>
@@ -124,7 +124,7 @@ mod tests {
             let bytes = rmp_serde::to_vec_named(&written).unwrap();
             let read: OrdMap<u32, u32> = map(&mut rmp_serde::Deserializer::from_read_ref(&bytes)).unwrap();
             assert_eq!(read, written);
-            assert!(read.iter().eq(&written), "it is walked alike");
+            assert!(read.iter().eq(&written), "the iteration order is the same");
             let set: OrdSet<u32> = fill(0..len);
             assert!(set.iter().copied().eq(0..len));
         }

@@ -3,8 +3,8 @@
 //! ```text
 //! State ─► Rest, Tenants*, Claims*, Heads*, Answers*, Chunk*, Backups* ─► StateAssembler ─► the same State
 //! ```
-//! The large maps are written as rows, without field names; everything else is in `Rest`, with them. A row is a stored
-//! format: golden files fix it, and a new column needs a new cluster version.
+//! The large maps are written as rows, without field names. Everything else is in `Rest`, with field names. A row is a
+//! stored format: golden files pin it, and a new column needs a new cluster version.
 
 mod row;
 
@@ -25,37 +25,37 @@ use crate::values::Claim;
 use row::HeadRow;
 pub(crate) use row::TenantRow;
 
-/// Rows in a piece: few enough to stay in the processor's cache from being opened to being read.
+/// The most rows in a piece. It is small enough to stay in the CPU cache between decryption and parsing.
 const ROWS_MAX: usize = 64;
 
-/// A part of a State. What is in it is known here only.
+/// A part of a State. Its content is private to this module.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Piece<'a>(#[serde(borrow)] Part<'a>);
 
 #[derive(Serialize, Deserialize)]
 enum Part<'a> {
-    /// All that is in no row.
+    /// Everything that is not written as rows.
     Rest(Box<State>),
     Tenants(#[serde(borrow)] Vec<TenantRow<'a>>),
     Claims(Vec<(Cow<'a, Claim>, Cow<'a, TenantId>)>),
     Heads(#[serde(borrow)] Vec<HeadRow<'a>>),
-    /// What one principal was answered.
+    /// One principal's saved results.
     Answers(&'a str, Vec<AnswerRow<'a>>),
     /// One chunk of a schema file.
     Chunk(ChunkHash, StoredChunk),
     /// One tenant's backups.
     Backups(TenantId, Arc<Catalog>),
-    /// Nothing follows. Pieces without it were cut short.
+    /// The last piece. Without it, the input was truncated.
     End,
 }
 
-/// Pieces that make no State.
+/// The error for pieces that do not form a valid State.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its pieces do not form a valid state: {0}")]
 pub struct InvalidPieces(pub(crate) &'static str);
 
-/// The pieces of a State, in the order in which they are gathered.
+/// The pieces of a State, in the order in which they must be reassembled.
 pub fn of(state: &State) -> impl Iterator<Item = Piece<'_>> {
     let rest = State {
         tenants: Default::default(),
@@ -94,7 +94,7 @@ fn in_lots<T>(mut rows: impl Iterator<Item = T>) -> impl Iterator<Item = Vec<T>>
     })
 }
 
-/// A State while its pieces come.
+/// Reassembles a State from its pieces.
 #[derive(Default)]
 pub struct StateAssembler {
     rest: Option<Box<State>>,
@@ -108,7 +108,7 @@ pub struct StateAssembler {
 }
 
 impl StateAssembler {
-    /// Takes the next piece. Behind the last one the State is given back.
+    /// Takes the next piece, and returns the State after the last one.
     pub fn take(&mut self, Piece(part): Piece<'_>) -> Result<Option<State>, InvalidPieces> {
         match part {
             Part::Rest(rest) if self.rest.is_none() => self.rest = Some(rest),

@@ -37,7 +37,7 @@ type IdentityColumns<'a> = (Cow<'a, TenantId>, Cow<'a, Slug>, Cow<'a, str>, Cow<
 type PlacementColumns<'a> =
     (Cow<'a, [Name]>, Class, Cow<'a, Name>, PlacementNumber, Cow<'a, Name>, u32, u32, Cow<'a, str>);
 
-/// Access mode, allowlist, most connections, settings, labels, legal hold.
+/// Access mode, allowlist, connection limit, settings, labels, legal hold.
 type AccessColumns<'a> = (
     AccessMode,
     Cow<'a, [Cidr]>,
@@ -141,7 +141,7 @@ impl<'a> TenantRow<'a> {
     }
 }
 
-/// Key id, version, nonce, what it is bound to, ciphertext.
+/// Key id, version, nonce, associated data, ciphertext.
 #[derive(Serialize, Deserialize)]
 struct SealedRow<'a>(
     &'a str,

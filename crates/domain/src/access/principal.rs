@@ -88,7 +88,8 @@ pub struct MintToken {
     pub group: Option<Name>,
     pub tenants: BTreeSet<TenantId>,
     pub ttl_ms: u64,
-    /// The node that created the token in order to rejoin under a new id. The token is invalid once that node is removed.
+    /// The node that created the token in order to rejoin under a new id.
+    /// The token is invalid once that node is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
     /// It is for an agent of an external group.
@@ -289,8 +290,8 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedT
     }
 }
 
-/// Records a node's successor. A node may have only one, and only while it is a member. The successor cannot have one of
-/// its own until the former node is removed, so a stolen certificate cannot add a chain of nodes.
+/// Records a node's successor. A node may have only one, and only while it is a member. The successor cannot have one
+/// of its own until the former node is removed, so a stolen certificate cannot add a chain of nodes.
 fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
     let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
     let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;

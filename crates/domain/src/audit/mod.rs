@@ -1,7 +1,7 @@
 //! The audit logs: the registry's own, and the store that keeps PostgreSQL's audit records.
 //!
-//! The registry's log has one record per change, written by the same command and chained by hash. Others add a record with
-//! [`append`] and check a chain with [`Verifier`]. Nothing here changes or removes a record.
+//! The registry's log has one record per change, written by the same command and chained by hash. Others add a record
+//! with [`append`] and check a chain with [`Verifier`]. Nothing here changes or removes a record.
 //!
 //! ```text
 //! leaf  = SHA-256(0x00 | canonical bytes)

@@ -1,5 +1,5 @@
-//! The operation that sends a dump of a tenant's database, or a draft of its masking rules, from its agent to the person
-//! who asked for it.
+//! The operation that sends a dump of a tenant's database, or a draft of its masking rules, from its agent to the
+//! person who asked for it.
 
 use serde::{Deserialize, Serialize};
 

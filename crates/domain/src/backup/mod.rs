@@ -37,7 +37,8 @@ pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
 pub const NO_KEY: &str = "BACKUP_KEY";
-/// The most backups of one tenant. No policy keeps this many; a legal hold takes ten years of daily backups to reach it.
+/// The most backups of one tenant. No policy keeps this many;
+/// a legal hold takes ten years of daily backups to reach it.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -186,7 +187,8 @@ impl Catalog {
         self.backups.iter().rfind(|backup| backup.protects())
     }
 
-    /// The result of the last attempt to load a backup. Before cluster version 10, only the tenant's last drill was recorded.
+    /// The result of the last attempt to load a backup.
+    /// Before cluster version 10, only the tenant's last drill was recorded.
     pub fn last_load(&self, backup: &Backup) -> Option<verify::Load> {
         let drill = self.drill.as_ref().filter(|drill| drill.backup == backup.at.id);
         backup.load.or(drill.map(verify::Drill::load))

@@ -174,7 +174,8 @@ pub fn is_held(state: &State, tenant: &TenantId) -> bool {
     }
 }
 
-/// Places or lifts a hold. A new hold cancels the tenant's expiry, and also a deletion that has not dropped anything yet.
+/// Places or lifts a hold.
+/// A new hold cancels the tenant's expiry, and also a deletion that has not dropped anything yet.
 pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change, Refusal> {
     let id = &order.tenant;
     deleted::slug_of(state, id)?;

@@ -31,7 +31,8 @@ pub struct BootstrapCluster {
     pub node: NodeId,
     pub api_address: String,
     pub peer_address: String,
-    /// The initial cluster version, which is that of the bootstrapping node. Releases that had only one version omit it.
+    /// The initial cluster version, which is that of the bootstrapping node.
+    /// Releases that had only one version omit it.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

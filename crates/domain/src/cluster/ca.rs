@@ -104,7 +104,8 @@ pub struct Renew {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
-    /// The minimum length of a stage. One process confirms for its principal, and its other processes need time to follow.
+    /// The minimum length of a stage.
+    /// One process confirms for its principal, and its other processes need time to follow.
     pub settle_ms: u64,
     pub force: bool,
 }

@@ -158,8 +158,8 @@ impl Group {
         zones.len() > 1
     }
 
-    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if there are any.
-    /// A commit that reached only the excluded standbys would block a failover, or be lost with the zone.
+    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if there
+    /// are any. A commit that reached only the excluded standbys would block a failover, or be lost with the zone.
     pub(crate) fn keep_preferred_standbys(&self, primary: &Name, standbys: &mut BTreeSet<Name>) {
         let mut prefer = |is_preferred: &dyn Fn(&Name) -> bool| {
             if standbys.iter().any(is_preferred) {

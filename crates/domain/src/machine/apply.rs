@@ -123,8 +123,8 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 }
 
 /// Applies a command atomically. A command that checks everything before it changes anything runs in place. Any other
-/// runs on a clone, which replaces the state on success. Cloning is cheap, but every part that is modified afterwards must
-/// then be copied; running in place avoids most of that.
+/// runs on a clone, which replaces the state on success. Cloning is cheap, but every part that is modified afterwards
+/// must then be copied; running in place avoids most of that.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {

@@ -1,8 +1,8 @@
 //! Rewords, for display, messages that are stored in State.
 //!
-//! Refusals, the details of operations and the subjects of findings are hashed into State, so nodes of two releases must
-//! produce the same bytes. Their wording is therefore fixed, and is improved here on the way out. Audit records are shown
-//! as stored, because readers verify their hashes.
+//! Refusals, the details of operations and the subjects of findings are hashed into State, so nodes of two releases
+//! must produce the same bytes. Their wording is therefore fixed, and is improved here on the way out. Audit records
+//! are shown as stored, because readers verify their hashes.
 
 use crate::machine::frozen_text::ORPHANED;
 

@@ -32,7 +32,7 @@ impl By {
     }
 }
 
-/// The tenants of some groups.
+/// The ranked tenants of some groups.
 #[derive(Debug, Default)]
 pub struct Ranking<'a> {
     /// The highest first. Each has the load of all members together.
@@ -71,7 +71,8 @@ pub fn rank<'a>(
     ranking
 }
 
-/// One tenant's load on all members together, and whether each of them has recent figures. `None` if the primary has none.
+/// One tenant's load on all members together, and whether each of them has recent figures.
+/// `None` if the primary has none.
 pub fn of_tenant(state: &State, tenant: &Tenant, reports: &Reports, now: Stamp) -> Option<(Load, bool)> {
     let group = state.groups.get(&tenant.placement.group)?;
     let report = |member: &Name| reports.with_load(member, now).filter(|_| !state.is_silent(member));

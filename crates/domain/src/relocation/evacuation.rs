@@ -1,4 +1,5 @@
-//! Takes the tenants of a group to other groups: a drain or an upgrade moves them, and a recovery restores those of a lost group.
+//! Takes the tenants of a group to other groups:
+//! a drain or an upgrade moves them, and a recovery restores those of a lost group.
 //!
 //! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group, and each one
 //! records the operations that have ended and starts at most one more.
@@ -25,7 +26,7 @@ use crate::values::{Name, Slug};
 
 /// The code with which an agent reports that the end of a WAL archive has no complete database of a tenant.
 pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
-/// Tenants that are recovered at once. A drain moves one at a time.
+/// The most tenants that are recovered at once. A drain moves one at a time.
 const CONCURRENT_RECOVERIES: usize = 4;
 
 /// The kind of evacuation, with its options.
@@ -45,7 +46,7 @@ pub enum Plan {
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
     pub to: Name,
-    /// The most exact method that may be used.
+    /// The best method that may be used.
     pub method: Method,
     /// Microseconds since the Unix epoch. `None`: the end of the WAL archive.
     pub micros: Option<i64>,
@@ -99,7 +100,7 @@ pub struct Entry {
     pub progress: Progress,
     pub operation: Option<OperationId>,
     pub to: Option<Name>,
-    /// A recovered database holds what was committed by then.
+    /// For a recovery: the time up to which the database contains commits.
     pub data_time: Option<Stamp>,
     /// Its database's size when the evacuation started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -148,7 +149,7 @@ pub struct Advance {
     pub operation: OperationId,
 }
 
-/// Starts no further tenant of an evacuation.
+/// Cancels an evacuation, so that it starts no more tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cancel {
@@ -167,7 +168,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         if is_same && running.stopped.is_none() && order.tenants.iter().all(is_listed) {
             return Ok(Change::none());
         }
-        // A drain cannot finish once its group is lost.
+        // A recovery may replace a drain or an upgrade, which cannot finish once its group is lost.
         if !(group.fenced
             && matches!(
                 (&running.plan, &order.plan),
@@ -279,7 +280,8 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
     Ok(change)
 }
 
-/// A group's evacuation, with the refusal that each waiting tenant would get now, or else its method and its target.
+/// Previews a group's evacuation.
+/// Each waiting tenant shows the refusal that it would get now, or its method and target.
 pub fn preview(state: &State, at: Stamp, group: &Name) -> Result<Evacuation, Refusal> {
     let mut state = state.clone();
     let mut evacuation = remove_from_state(&mut state, group)?;
@@ -404,7 +406,8 @@ impl Evacuation {
         self.count(&Progress::Running) == 0 && (self.stopped.is_some() || self.count(&Progress::Waiting) == 0)
     }
 
-    /// The tenant that may start now. A target that restarts is waited for; a fenced one refuses the tenant.
+    /// The tenant that may start now. If the target is restarting, the tenant waits;
+    /// if it is fenced, the tenant is refused.
     fn next(&self, state: &State) -> Option<usize> {
         let concurrency = match self.plan {
             Plan::Recover(_) if !self.awaits_server() => CONCURRENT_RECOVERIES,
@@ -426,7 +429,8 @@ impl Evacuation {
         }
     }
 
-    /// How a running tenant's operation has ended, if it has. A stuck one holds up the others only if they need its server.
+    /// How a running tenant's operation has ended, if it has.
+    /// A stuck operation blocks other tenants only if they need its server.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
         let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {

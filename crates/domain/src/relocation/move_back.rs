@@ -1,8 +1,8 @@
 //! The operation that takes a tenant back to the group that it was moved from, with the data that it left there.
 //!
 //! It works for any PostgreSQL version, since nothing is copied from the present group: what was written there is lost.
-//! The kept database has lost its owners, grants and role-bound policies, so the move's own backup is loaded instead. That
-//! backup was taken while writes were refused, and has the same rows.
+//! The kept database has lost its owners, grants and role-bound policies, so the move's own backup is loaded instead.
+//! That backup was taken while writes were refused, and has the same rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ use crate::values::Name;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The slug, typed again. A comparison needs none.
+    /// The tenant's slug, typed as confirmation. A comparison needs none.
     pub confirm: String,
     /// Only lists what would be lost.
     pub compare_only: bool,
@@ -78,7 +78,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         differences::check_supported(state, &task.to)?;
     }
     let (present, former) = (&task.from, &task.to);
-    // The load comes first: the undo of `create_database` drops the kept database, which must outlive a damaged backup.
+    // Load first. Undoing `create_database` drops the kept database, which must survive if the backup is damaged.
     let steps = [
         (Goal::CreateRoles, former),
         (Goal::LoadDatabase, former),

@@ -199,7 +199,8 @@ impl Move {
                         first.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
                     }
                     (None, _) => return Err(task::missing_result()),
-                    // It has nothing that was written on the target, so it must not pass for a backup of that.
+                    // This backup lacks whatever was written on the target, so it must not count as a backup of the
+                    // target.
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
@@ -383,7 +384,8 @@ impl Workflow for Move {
         }
     }
 
-    /// Writes must resume even if the target is down. Dropping the target's database drops the loaded one too.
+    /// Skips undoing the load, so that writes resume even if the target is down.
+    /// Dropping the target's database drops the loaded one too.
     fn skips_undo(&self, goal: Goal) -> bool {
         goal == Goal::LoadDatabase
     }

@@ -60,7 +60,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 }
 
 impl Workflow for TrialLoad {
-    /// Among other things, the tenant must not be on the target: the last step drops its roles there.
+    /// Checks the target. The tenant must not be placed there, because the last step drops its roles on the target.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;

@@ -1,4 +1,5 @@
-//! A major upgrade: an evacuation that checks its target, tries every tenant's load there, and then moves them in waves.
+//! A major upgrade:
+//! an evacuation that checks its target, tries every tenant's load there, and then moves them in waves.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ pub const WAVE_SIZE_MAX: u32 = 64;
 #[serde(deny_unknown_fields)]
 pub struct Upgrade {
     pub to: Name,
-    /// The first wave is always one tenant.
+    /// The number of tenants per wave. The first wave always has just one.
     pub wave_size: u32,
     /// Ends after the trial loads.
     pub trial_only: bool,

@@ -77,7 +77,7 @@ pub(super) fn choose(
             for entry in evacuation.tenants.iter_mut().filter(|e| held.contains(&e.tenant)) {
                 entry.method = Method::Server;
             }
-            // The others are loaded into the restored server.
+            // The tenants in the restored server go first. The others are loaded into it afterwards.
             evacuation.tenants.sort_by_key(|entry| entry.method != Method::Server);
             evacuation.server = Some(ServerRestore { archive, micros: recovery.micros, data_time: None });
         }

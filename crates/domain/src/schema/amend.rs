@@ -1,4 +1,4 @@
-//! The changes that a push may make to a channel's past: repairs, a baseline, and a new name or layout for a dump.
+//! Applies a push's changes to existing versions: repairs, a baseline, and a new name or layout for a dump.
 //!
 //! No version changes its number, and a squashed version's file stays stored for the tenants that lack it.
 
@@ -10,7 +10,7 @@ use crate::machine::state::State;
 
 /// The layout of a channel that began as one dump.
 pub(crate) const DUMP_LAYOUT: &str = "pg_dump";
-/// Repaired files that one audit record names.
+/// The most repaired files that one audit record names.
 const NAMED_MAX: usize = 10;
 
 /// One file that a new tenant runs in place of several versions.
@@ -22,7 +22,7 @@ pub struct Baseline {
     pub stands_for: Vec<String>,
 }
 
-/// Returns the channel with its past amended, and the push as if its folder still had the squashed versions.
+/// Returns the channel with its existing versions amended, and the push with any squashed versions put back.
 pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Channel, Push), Refusal> {
     let (mut channel, mut order) = (before.clone(), order.clone());
     adopt_dump(&mut channel, &order);
@@ -58,7 +58,7 @@ pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> 
     Err(Refusal::field("baseline_versions", why))
 }
 
-/// What the audit record says about a push's repairs and baseline.
+/// Describes a push's repairs and baseline for the audit record.
 pub(super) fn summary(order: &Push) -> String {
     let mut text = String::new();
     let files = order.versions.iter();
@@ -77,7 +77,8 @@ pub(super) fn summary(order: &Push) -> String {
     text
 }
 
-/// No tool has a record of a dump, so its files may take other names, and with them a tool's layout.
+/// Lets a channel that began as a dump take the push's file names and layout.
+/// No migration tool has recorded the old names.
 fn adopt_dump(channel: &mut Channel, order: &Push) {
     let pairs = || channel.versions.iter().zip(&order.versions);
     let is_same = pairs().all(|(old, new)| old.file.checksum == new.file.checksum);
@@ -98,7 +99,7 @@ fn adopt_dump(channel: &mut Channel, order: &Push) {
 
 fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
     let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
-        // A folder from before the squash removes the baseline only when asked to.
+        // A folder without the baseline removes it only with `replace`, since the folder may predate the squash.
         if order.replace {
             channel.baseline = None;
         }
@@ -128,7 +129,8 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// After a squash, a folder's reader lists the baseline as one more version. It must never be appended as one.
+/// Takes the stored baseline out of the push's versions.
+/// A squashed folder lists it as one, but it must not be appended.
 fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
     let stored = channel.baseline.as_ref()?;
     let is_it = |new: &Migration| {
@@ -139,7 +141,7 @@ fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
     Some(Baseline { migration: order.versions.remove(index), stands_for: stored.stands_for.clone() })
 }
 
-/// Returns whether a version got a new text.
+/// Applies the push's repairs, and returns whether any version's text changed.
 fn repair(channel: &mut Channel, order: &Push) -> bool {
     let mut has_repaired = false;
     for new in order.versions.iter().filter(|new| order.repair.contains(&new.name)) {

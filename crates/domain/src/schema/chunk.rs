@@ -14,7 +14,7 @@ use crate::machine::state::{Change, State};
 
 /// The largest chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// All stored chunks together. Every node holds them in memory and writes them into each snapshot.
+/// The limit on the total size of stored chunks. Every node holds them in memory and writes them into each snapshot.
 pub const STORED_BYTES_MAX: usize = 256 << 20;
 /// The most stored chunks, however small they are.
 pub const STORED_CHUNKS_MAX: usize = 200_000;
@@ -66,7 +66,8 @@ pub struct StoredChunk {
     pub unused_since: Option<Stamp>,
 }
 
-/// Chunks for a push that is to follow. The state machine computes their hashes, so none can be stored under a wrong one.
+/// Chunks for a push that is to follow.
+/// The state machine computes their hashes, so none can be stored under a wrong one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Upload {
@@ -74,14 +75,14 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// For the audit record.
+    /// Describes the upload for the audit record.
     pub(crate) fn summary(&self) -> String {
         let bytes: usize = self.chunks.iter().map(|chunk| chunk.bytes().len()).sum();
         format!("{} chunks, {bytes} bytes", self.chunks.len())
     }
 }
 
-/// Stores chunks; uploading an unused one again restarts its hour.
+/// Stores chunks. Uploading an unused chunk again restarts its [`UNUSED_KEEP_MS`].
 pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Refusal> {
     let mut changed = false;
     for (index, chunk) in order.chunks.into_iter().enumerate() {

@@ -13,7 +13,7 @@ use crate::values::Name;
 pub const LAYOUT: &str = "exec";
 /// The most versions of one channel, whose list has to fit into one response.
 const VERSIONS_MAX: usize = 5_000;
-/// The newest versions keep their dump even if no tenant has them, for tenants that are restored.
+/// This many of the newest versions keep their dump even if no tenant has them, since a restored tenant may need one.
 const DUMPS_KEPT: usize = 5;
 
 /// Whether the channel's versions come from `reeve rollout exec`.
@@ -29,7 +29,7 @@ pub(crate) fn base(state: &State, name: &Name) -> Option<u32> {
     channel.current.or((newest > 0).then_some(newest))
 }
 
-/// Refuses what only a channel of SQL files can do.
+/// Refuses a channel of code migrations, for actions that need SQL files.
 pub(crate) fn refuse_exec(state: &State, name: &Name) -> Result<(), Refusal> {
     let Some(channel) = state.schemas.get(name).filter(|c| c.layout == LAYOUT) else {
         return Ok(());
@@ -43,7 +43,7 @@ pub(crate) fn refuse_exec(state: &State, name: &Name) -> Result<(), Refusal> {
     Err(Refusal::field("channel", why))
 }
 
-/// Whether `version` would be a new one. It is refused if the channel has it and has gone further.
+/// Whether `version` is new to the channel. Refuses a version that exists but is not the newest.
 pub(crate) fn is_new(state: &State, name: &Name, version: &str) -> Result<bool, Refusal> {
     if !is_exec(state, name) && super::channel_names(state).contains(name) {
         let why = format!("{name} is a channel of SQL files; use `reeve rollout start`, or another channel");

@@ -1,7 +1,7 @@
 //! Keeps the repeatable files and seeds of versions that new tenants may still get.
 //!
-//! A text that is pushed with or after a version may need it. Without the earlier text, a tenant from which that
-//! version is held back would lack the file's views, policies or rows.
+//! A repeatable file or a seed may depend on the version that it was pushed with. A new tenant that gets an older
+//! version therefore needs the file's earlier text, or it would lack the file's views, policies or rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ pub struct EarlierFiles {
     pub seeds: Vec<Migration>,
 }
 
-/// After a push that left the first `kept` versions as they were.
+/// Updates the earlier files after a push that left the first `kept` versions unchanged.
 pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut Channel, kept: u32) {
     let (newest, earlier) = (after.versions.len() as u32, &mut after.earlier_files);
     let has_changed = (&before.repeatables, &before.seeds) != (&after.repeatables, &after.seeds);
@@ -35,7 +35,8 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
-    // The newest version always gets the newest files. Its former ones serve the version before it, if that has none.
+    // The newest version always gets the newest files.
+    // The replaced files go to the version before it, if that has none.
     if let Some(last) = earlier.last_mut() {
         last.version = last.version.min(newest.saturating_sub(1));
     }
@@ -45,7 +46,7 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
     let lowest = after.new_tenant_limit.or(tenants.map(|tenant| tenant.schema.applied).min());
     earlier.retain(|files| (lowest.unwrap_or(newest).max(1)..newest).contains(&files.version));
     if earlier.len() > KEPT_MAX {
-        // The oldest are those of the version that is being given to new tenants.
+        // Keep the oldest entry: it belongs to the version that new tenants get now.
         earlier.remove(1);
     }
 }

@@ -33,11 +33,12 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// How a channel's resource name begins in audit records.
+/// The prefix of a channel's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";
-/// An agent lists this with its steps if it reads a ledger as a set of names, and accepts a repaired file's former texts.
+/// The capability that an agent reports if it reads a ledger as a set of names, and accepts a repaired file's former
+/// texts.
 pub const CAPABILITY: &str = "migration_sets";
-/// Channels named in one message.
+/// The most channels that one message names.
 const NAMED_MAX: usize = 10;
 
 /// A pushed channel.
@@ -49,23 +50,25 @@ pub struct Channel {
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// Of the last push that changed it.
+    /// The revision of the last push that changed it.
     pub revision: Revision,
     pub pushed_at: Stamp,
     pub pushed_by: String,
     /// What new tenants run in place of the oldest versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
-    /// By a version's name, the checksums of its earlier texts. A tenant that ran one of them has the version.
+    /// The checksums of each version's earlier texts, by name.
+    /// A tenant that ran one of them counts as having the version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former_checksums: BTreeMap<String, BTreeSet<String>>,
     /// The version that its tenants should have, if a rollout since the last new version chose an earlier one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
-    /// When a push after the first last changed the repeatable files, or options that a migration applies.
+    /// When a push last changed the repeatable files, or options that a migration applies.
+    /// The first push does not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
-    /// Its tenants may have large objects. This is never turned off, because their backups could not be loaded.
+    /// Its tenants may have large objects. This is never turned off, because their backups could then not be loaded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
     #[serde(default, skip_serializing_if = "settings::Settings::is_empty")]
@@ -118,13 +121,14 @@ impl Channel {
         self.versions.iter().chain(others).chain(bootstrap).chain(earlier)
     }
 
-    /// Keeps the versions after this one from new tenants. To an agent, 0 would mean the newest.
+    /// Withholds the versions after this one from new tenants.
+    /// The limit is at least 1, since agents read 0 as "newest".
     pub(crate) fn hold_back_after(&mut self, version: u32) {
         let limit = self.new_tenant_limit.map_or(version, |limit| limit.min(version)).max(1);
         self.new_tenant_limit = Some(limit).filter(|limit| (*limit as usize) < self.versions.len());
     }
 
-    /// Of every text that a version has had.
+    /// The checksums of every text that a version has had.
     pub(crate) fn checksums(&self, version: &Migration) -> BTreeSet<String> {
         let former = self.former_checksums.get(&version.name).into_iter().flatten();
         former.chain([&version.file.checksum]).cloned().collect()
@@ -152,7 +156,7 @@ pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
     state.schemas.get(channel).is_some_and(|c| c.large_objects)
 }
 
-/// An agent without [`CAPABILITY`] would take a repaired or renumbered version for drift.
+/// Refuses an agent without [`CAPABILITY`], which would report a repaired or renumbered version as drift.
 pub(crate) fn check_agent(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     match state.group(&tenant.placement.group)?.primary_member() {
         Some(member) if !member.facts.steps.contains(CAPABILITY) => {

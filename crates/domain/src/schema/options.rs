@@ -8,7 +8,7 @@ use super::{Channel, Migration};
 use crate::group::Group;
 use crate::tenant::database_settings::DatabaseSettings;
 
-/// An agent lists this with its steps if it follows a channel's options, and reads the layouts of release 0.3.
+/// The capability that an agent reports if it follows a channel's options, and reads the layouts of release 0.3.
 pub const CAPABILITY: &str = "channel_options";
 
 pub const ROLES_MAX: usize = 64;

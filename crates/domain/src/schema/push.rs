@@ -19,11 +19,11 @@ use crate::values::Name;
 
 /// The most pushed channels.
 pub const CHANNELS_MAX: usize = 256;
-/// The largest list of one channel's files. It has to fit into one log entry and one response.
+/// The largest encoded list of one channel's files. It has to fit into one log entry and one response.
 pub const LIST_BYTES_MAX: usize = 3 << 20;
-/// What a file takes in an encoded list at most, beside its name, path and chunk hashes.
+/// The most bytes that a file takes in an encoded list, excluding its name, path and chunk hashes.
 const FILE_OVERHEAD_BYTES: usize = 160;
-/// What a chunk hash takes in an encoded list.
+/// The bytes that a chunk hash takes in an encoded list.
 const HASH_BYTES: usize = 34;
 
 /// The whole content of a migration folder.
@@ -35,7 +35,7 @@ pub struct Push {
     /// In the tool's order.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
-    /// `None` keeps the channel's.
+    /// `None` keeps the channel's seeds.
     pub seeds: Option<Vec<Migration>>,
     /// A new version that sorts before a pushed one is appended last instead of being refused.
     pub allow_out_of_order: bool,
@@ -47,7 +47,7 @@ pub struct Push {
     /// A new baseline. The versions that it stands for may be missing from `versions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
-    /// Allows large objects from now on. False keeps what the channel has.
+    /// Allows large objects from now on. False leaves the channel's setting as it is.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
@@ -55,7 +55,7 @@ pub struct Push {
 }
 
 impl Push {
-    /// For the audit record, whose `after` hash covers the channel's content.
+    /// Describes the push for the audit record. The record's `after` hash covers the channel's content.
     pub(crate) fn summary(&self) -> String {
         let newest = self.versions.last().map_or("none", |version| &version.name);
         let replace = if self.replace { ", replace" } else { "" };
@@ -74,7 +74,7 @@ pub struct Pushed {
     pub kept: u32,
     /// Versions appended after those.
     pub added: u32,
-    /// How many of the first added versions sort before a kept one.
+    /// How many of the added versions sort before a kept one. They are the first among the added.
     pub out_of_order: u32,
     /// Versions that `replace` removed.
     pub replaced: u32,
@@ -110,7 +110,7 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
 }
 
-/// Stores what the channel would be after the push under another name, for a trial.
+/// For a trial, stores the result of the push as a channel with another name.
 pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
     let mut after = state.clone();
     push(&mut after, at, "", order)?;
@@ -205,7 +205,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
         earlier_files: before.earlier_files.clone(),
-        // It ends when every version that it held back is replaced.
+        // The limit is lifted once every version that it withheld has been replaced.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
     if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
@@ -248,7 +248,7 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
         let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
         return Err(Refusal::field("channel", why));
     }
-    // A first push takes the place of the agents' folder, whose files the registry cannot compare it with.
+    // A first push replaces the agents' folder. The registry cannot compare the files, so it checks only their number.
     let is_ahead = |tenant: &Tenant| {
         tenant.schema.channel == order.channel && tenant.schema.applied as usize > order.versions.len()
     };
@@ -307,7 +307,7 @@ fn first_conflict(
         _ => "",
     };
     let out_of_order = match before.layout.as_str() {
-        // Its history table holds one number, and cannot record that a lower one ran later.
+        // This tool's history table holds one number, so it cannot record that a lower version ran later.
         "golang-migrate" => "",
         _ => or(", or push with --allow-out-of-order"),
     };
@@ -350,7 +350,7 @@ fn first_conflict(
 }
 
 impl Conflict {
-    /// How many versions stay, if the others may be replaced.
+    /// Returns how many versions stay, or refuses if the rest may not be replaced.
     fn resolve(self, state: &State, order: &Push) -> Result<usize, Refusal> {
         let Conflict { problem, remedy, .. } = &self;
         let user = state.tenants.values().find(|tenant| {

@@ -1,4 +1,4 @@
-//! A channel's `search_path`, and the place of its migration tool's history table.
+//! A channel's `search_path`, and the location of its migration tool's history table.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub const SCHEMAS_MAX: usize = 12;
 /// PostgreSQL's limit.
 const NAME_BYTES_MAX: usize = 63;
 
-/// What is empty has its default in a channel, and keeps the channel's value in a push.
+/// A channel's settings. In a channel an empty field means the default; in a push it means "unchanged".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {

@@ -1,7 +1,7 @@
 //! The hosts that webhooks and the sinks of change streams may use, and the check of a URL against them.
 //!
-//! URL parsers disagree on unusual input. So this one accepts only plain forms, and callers connect to
-//! [`Destination::url`], which it writes itself.
+//! URL parsers disagree on unusual input. So this parser accepts only plain forms, and callers connect to
+//! [`Destination::url`], which is rebuilt from the parsed parts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,7 +39,7 @@ pub struct Destination {
 }
 
 impl AllowedHosts {
-    /// From the rules as [`AllowedHosts::rules`] lists them. One that cannot be parsed allows nothing.
+    /// Builds the list from the output of [`AllowedHosts::rules`]. A rule that cannot be parsed allows nothing.
     pub fn from_rules<S: AsRef<str>>(rules: impl IntoIterator<Item = S>) -> AllowedHosts {
         let parsed = rules.into_iter().filter_map(|rule| parse_rule(rule.as_ref()).ok());
         AllowedHosts(parsed.collect())
@@ -95,7 +95,8 @@ impl AllowedHosts {
     }
 }
 
-/// Normalises a rule: `HOST` (on the scheme's default port), `HOST:PORT`, `HOST:*` or `loopback`. `HOST` may be `*.DOMAIN`.
+/// Normalises a rule: `HOST` (on the scheme's default port), `HOST:PORT`, `HOST:*` or `loopback`.
+/// `HOST` may be `*.DOMAIN`.
 pub fn parse_rule(text: &str) -> Result<String, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case(LOOPBACK) {
@@ -212,7 +213,7 @@ impl Destination {
     }
 }
 
-/// Without the path, so that it can be shown and logged.
+/// Omits the path, so that the result can be shown and logged.
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.scheme, self.host)?;

@@ -10,23 +10,23 @@ use crate::machine::state::{Change, State};
 use crate::tenant::{ALLOWLIST_MAX, Status, Tenant};
 use crate::values::Cidr;
 
-/// An order to let a tenant's services come from these, and from nowhere else.
+/// Sets the only addresses from which a tenant's services may connect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetAllowlist {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub etag: String,
-    /// None: from where the fleet's default says.
+    /// Empty means the fleet's default.
     pub allowlist: Vec<Cidr>,
     #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
     pub turn: SchedulingOptions,
-    /// It is meant, also when no session that is inside may stay.
+    /// Apply the list even if that disconnects every session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_all: bool,
 }
 
-/// Opens the operation. The tenant's own list stays what it is until the doors are as they should be.
+/// Opens the operation. The tenant's stored list changes only after the HBA rules have been updated.
 pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> Result<Change, Refusal> {
     if state.operations.contains_key(&order.operation) {
         return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
@@ -56,7 +56,7 @@ pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> 
     Ok(change)
 }
 
-/// It has its tenant now, if there are doors to change.
+/// Gives the tenant to the operation, if the tenant is active or suspended.
 pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant has doors to change"));
@@ -65,7 +65,7 @@ pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), R
     Ok(())
 }
 
-/// The list that was wanted is the tenant's own.
+/// Stores the new allowlist in the tenant's row.
 pub(crate) fn keep(
     state: &mut State,
     at: Stamp,

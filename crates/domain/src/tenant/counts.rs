@@ -22,7 +22,7 @@ pub struct TenantCounts {
     unready: BTreeSet<TenantId>,
 }
 
-/// When the oldest credential was published, and of how many tenants that is so.
+/// When the oldest credential was published, and how many tenants have a credential from that time.
 #[derive(Clone, Copy, Debug)]
 struct OldestCredential {
     published: Stamp,
@@ -37,7 +37,7 @@ impl TenantCounts {
         census
     }
 
-    /// Counts another State. All of it is looked at only when the last of the oldest credentials is gone.
+    /// Updates the counts for a new State. It scans all tenants only when no credential from the oldest time is left.
     pub fn take(&mut self, state: &State) {
         let before = std::mem::replace(&mut self.counted, state.tenants.clone());
         for change in before.diff(&state.tenants) {
@@ -56,7 +56,7 @@ impl TenantCounts {
         }
     }
 
-    /// How many there are of each status and home region; none is zero.
+    /// The number of tenants for each status and home region. Zero counts are omitted.
     pub fn counts(&self) -> impl Iterator<Item = (Status, Option<&Name>, usize)> {
         let all = self.counts.iter();
         all.map(|((status, home), count)| (*status, home.as_ref(), *count))

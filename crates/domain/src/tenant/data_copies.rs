@@ -7,8 +7,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Each copy with its region, in words. A store that is a copy of another counts as holding all that the other holds of
-/// the tenant, since agents may be copying it at this moment.
+/// Each copy's region and description. A store that is a copy of another counts as holding all of the tenant's data in
+/// the original, since agents may be copying it at this moment.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
     let mut copies = BTreeSet::new();
     let mut add_group = |name: &Name, what: &str| {

@@ -1,4 +1,4 @@
-//! The PostgreSQL settings that a tenant's database can have of its own, because it had them before it was imported.
+//! Per-database PostgreSQL settings, which a tenant keeps from the database that it was imported from.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use crate::group::config::protected::VALUE_BYTES_MAX;
 /// Values by name in lower case, as `SHOW` prints them.
 pub type DatabaseSettings = BTreeMap<String, String>;
 
-/// What an agent lists with its steps if it applies a database's settings and can allow large objects.
+/// The capability that an agent reports if it applies a database's settings and can allow large objects.
 pub const CAPABILITY: &str = "database_settings";
 
-/// Any session can change these for itself, and the agent's sessions set those that they depend on. Custom settings are
-/// left out: they may be an extension's, or hold a secret.
+/// The allowed settings. They are harmless: any session can change them for itself, and the agent's sessions set those
+/// that they depend on. Custom settings are left out, because they may be an extension's or hold a secret.
 const ALLOWED: &str = "search_path timezone timezone_abbreviations datestyle intervalstyle bytea_output \
     extra_float_digits default_text_search_config default_transaction_isolation statement_timeout lock_timeout \
     idle_in_transaction_session_timeout work_mem maintenance_work_mem jit random_page_cost effective_cache_size \
@@ -27,7 +27,7 @@ pub enum SettingError {
     Value,
 }
 
-/// Returns the setting's name in lower case. Whether the value is valid is for PostgreSQL to say.
+/// Checks a setting, and returns its name in lower case. PostgreSQL decides whether the value is valid.
 pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
     let name = name.to_ascii_lowercase();
     if !ALLOWED.split(' ').any(|allowed| allowed == name) {
@@ -39,8 +39,8 @@ pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
     Ok(name)
 }
 
-/// Why a group cannot hold a database that has settings or may have large objects. Standbys count, because an older agent
-/// would remove the settings once it is promoted.
+/// Why a group cannot hold a database that has settings or may have large objects. Standbys count, because an older
+/// agent would remove the settings once it is promoted.
 pub(crate) fn obstacle(group: &Group) -> Option<String> {
     let mut members = group.members.iter();
     let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;

@@ -14,9 +14,9 @@ use crate::relocation::move_tenant;
 use crate::tenant::{self, Class, Tenant, Update, data_copies};
 use crate::values::Name;
 
-/// An empty database is nearly this large, so a smaller quota is a mistaken unit.
+/// The smallest quota. An empty database is nearly this large, so a smaller value is probably in the wrong unit.
 pub const QUOTA_BYTES_MIN: u64 = 8 << 20;
-/// Copies or tenants that a refusal names.
+/// The most copies or tenants that a refusal names.
 const NAMED_MAX: usize = 8;
 
 /// How large a tenant's database may become.
@@ -46,7 +46,7 @@ impl fmt::Display for Quota {
     }
 }
 
-/// A tenant has this once its connection limit or quota was changed. From then on its agent keeps both applied.
+/// A tenant has this entry once its connection limit or quota has been changed. From then on its agent enforces both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
@@ -68,7 +68,7 @@ pub struct SetQuota {
 #[serde(deny_unknown_fields)]
 pub struct Set {
     pub update: Update,
-    /// Home first.
+    /// The allowed regions, with the home region first.
     pub regions: Option<Vec<Name>>,
     pub class: Option<Class>,
     pub connections: Option<u32>,
@@ -154,7 +154,7 @@ fn check_regions(state: &State, tenant: &Tenant, regions: &[Name]) -> Result<(),
         );
         return Err(Refusal::field("tenant.region_policy", why));
     }
-    // A move or a backup has chosen its group or store already.
+    // An open move or backup has already chosen its group or store.
     match state.open_operations().find(|open| open.tenant == tenant.id) {
         Some(open) => {
             Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: open.id.clone() })

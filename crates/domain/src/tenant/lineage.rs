@@ -1,7 +1,7 @@
 //! Which tenants were copied from which, and where a tenant's rows were exported or streamed to.
 //!
-//! The first audit record of a tenant says how it was made. Those records are never removed, and every release wrote
-//! them, so a copy is found also after the copy that it was made from is gone.
+//! The first audit record of a tenant shows how it was created. Those records are never removed, and every release
+//! wrote them, so a copy of a copy is found even after the one in between is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,19 +15,19 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Takes the place of the name of a tenant that the caller may not see.
+/// Replaces the name of a tenant that the caller may not see.
 const HIDDEN: &str = "(hidden)";
 
 /// How the tenants of a fleet were made.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
-    /// By the tenant that they were made from.
+    /// The copies of each tenant.
     children: BTreeMap<TenantId, BTreeMap<TenantId, Link>>,
     /// The id that each undeleted tenant had before.
     earlier: BTreeMap<TenantId, TenantId>,
     created: BTreeMap<TenantId, Stamp>,
     imported: BTreeMap<TenantId, Stamp>,
-    /// They came back from agents' records in a restore of the registry, which do not say how they were made.
+    /// Tenants that a registry restore rebuilt from agents' records, which do not show how they were created.
     untraced: BTreeSet<TenantId>,
     /// Why some first records were not read.
     pub incomplete: Option<String>,
@@ -47,15 +47,15 @@ pub struct Family {
     pub name: String,
     /// When it was created under its first id, if that is known.
     pub created: Option<Stamp>,
-    /// Its earlier ids, and all its copies. Each comes after the one that it was made from.
+    /// Its earlier ids, and all its copies. Each is listed after the tenant that it was made from.
     pub relatives: Vec<Relative>,
-    /// By the name of the tenant that was exported, and whether the rows were masked.
+    /// Exports by the name of the exported tenant, and by whether the rows were masked.
     pub exports: BTreeMap<(String, bool), Exports>,
     /// The sinks of present and removed streams, each with the name of the tenant whose rows it got.
     pub sinks: BTreeSet<(String, Destination)>,
     /// The existing tenants that were imported, and when. Reeve does not know where a dump came from.
     pub imported: Vec<(String, Stamp)>,
-    /// The existing tenants of which it is not known how they were made.
+    /// The existing tenants whose origin is unknown.
     pub untraced: Vec<String>,
     /// Why copies, exports or streams may be missing.
     pub incomplete: Option<String>,
@@ -126,7 +126,7 @@ impl Lineage {
         children.insert(child.clone(), Link { slug, masked });
     }
 
-    /// A tenant's family. [`Family::add`] adds what the records in its members' chains say.
+    /// A tenant's family. [`Family::add`] completes it from the audit records of its members.
     pub fn family(&self, state: &State, tenant: &TenantId, sees: &dyn Fn(&TenantId) -> bool) -> Family {
         let name_of = |id: &TenantId, otherwise: &str| match sees(id) {
             true => tenants::slug(state, id).unwrap_or(otherwise).to_owned(),
@@ -184,7 +184,7 @@ impl Lineage {
 }
 
 impl Family {
-    /// Adds a record if it is of an export or a stream. It is from the chain of the tenant or of a relative.
+    /// Adds an audit record of the tenant or of a relative, if it is about an export or a stream.
     pub fn add(&mut self, record: &RecordFields) {
         let sends_rows =
             matches!(record.action.as_str(), "tenant.export" | "tenant.export_masked" | "cdc.create");
@@ -221,7 +221,7 @@ impl Family {
         self.insert_sink(of.name.clone(), sink.shown(of.hidden));
     }
 
-    /// A sink that ever got unmasked rows is listed only as such.
+    /// Adds a sink. One that ever got unmasked rows is listed only as unmasked.
     fn insert_sink(&mut self, name: String, sink: Destination) {
         let with = |masked| (name.clone(), Destination { masked, ..sink.clone() });
         self.sinks.insert(with(sink.masked));

@@ -1,7 +1,7 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
 //!
-//! Other subjects read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as its
-//! passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
+//! Other subjects read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as
+//! its passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
 
 pub mod allowlist;
 pub mod counts;
@@ -46,10 +46,10 @@ pub struct Tenant {
     pub display_name: String,
     pub status: Status,
     pub access_mode: AccessMode,
-    /// Where its data may be; the first one is home.
+    /// The regions in which its data may be stored. The first is its home region.
     pub regions: Vec<Name>,
     pub class: Class,
-    /// The slug's claim among them. Shared with each answer and each event that names them.
+    /// Its claims, including the slug. They are shared with every resolution and event that names them.
     pub claims: Arc<[Claim]>,
     pub placement: Placement,
     pub schema: Schema,
@@ -66,19 +66,19 @@ pub struct Tenant {
     pub modified: Revision,
     /// The operation that holds it.
     pub operation: Option<OperationId>,
-    /// A restore found what does not fit: nobody is sent to it until a person has decided. Left out while there is
-    /// none: every State before is as it was.
+    /// A conflict that a registry restore found. The tenant does not resolve until an operator decides. Not serialized
+    /// while `None`, so that earlier states keep their hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dispute: Option<Box<RestoreConflict>>,
-    /// Its services would not come in. Left out while they do.
+    /// Why its login probe fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
-    /// Of its row, once an audit record has needed it.
+    /// The cached hash of its row, computed when an audit record first needs it.
     #[serde(skip)]
     pub(crate) digest: CachedDigest,
 }
 
-/// Where a tenant stands in its life.
+/// A tenant's lifecycle status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Status {
     Provisioning,
@@ -89,7 +89,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// The word operators read.
+    /// The status as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Status::Provisioning => "provisioning",
@@ -109,7 +109,7 @@ pub enum AccessMode {
     Fenced,
 }
 
-/// Beside others, or alone.
+/// Whether a tenant shares its group with others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Class {
     Shared,
@@ -117,7 +117,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// The word operators read.
+    /// The class as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Class::Shared => "shared",
@@ -134,7 +134,7 @@ pub struct Placement {
     pub number: PlacementNumber,
 }
 
-/// Which migrations it should have, and has.
+/// The schema version that a tenant should have, and the one that it has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schema {
@@ -163,12 +163,12 @@ impl Tenant {
         Ok(())
     }
 
-    /// When the credential in force was published.
+    /// When the current credential was published.
     pub fn credential_published(&self) -> Stamp {
         self.credential.rotated.unwrap_or(self.created)
     }
 
-    /// Refuses while something is done to it; what only waits for its turn is no hindrance.
+    /// Refuses while an operation is running on the tenant. A queued operation does not count.
     fn check_free(&self, is_begun: bool) -> Result<(), Refusal> {
         match self.operation.as_ref().filter(|_| is_begun) {
             Some(operation) => {
@@ -197,7 +197,7 @@ impl Tenant {
         }
     }
 
-    /// Refuses unless its slug was typed again.
+    /// Refuses unless `confirm` is the tenant's slug.
     pub(crate) fn check_confirmed(&self, confirm: &str) -> Result<(), Refusal> {
         match confirm == self.slug.as_str() {
             true => Ok(()),
@@ -214,7 +214,7 @@ impl Tenant {
     }
 }
 
-/// An order to bring a tenant in. Ids and secrets were made before it was proposed.
+/// Creates a tenant. Its ids and secrets are generated before the command is proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Create {
@@ -224,7 +224,7 @@ pub struct Create {
     pub display_name: String,
     pub regions: Vec<Name>,
     pub class: Class,
-    /// Beside the slug.
+    /// Its claims other than the slug.
     pub claims: Vec<Claim>,
     pub channel: Name,
     pub target: u32,
@@ -256,9 +256,9 @@ impl Create {
     }
 }
 
-/// Most claims one tenant may hold.
+/// The most claims that one tenant may hold.
 pub const CLAIMS_MAX: usize = 64;
-/// Most address ranges one tenant may list.
+/// The most address ranges that one tenant may list.
 pub const ALLOWLIST_MAX: usize = 256;
 
 /// Reserves the claims, places the database and opens the onboarding operation, all in one change.
@@ -277,7 +277,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
 
 /// Adds a tenant that is held by the order's operation, which the caller opens.
 ///
-/// Its database goes to the region `fallback` if no group at home can take it.
+/// Its database goes to the region `fallback` if no group in its home region can take it.
 pub(crate) fn reserve(
     state: &mut State,
     at: Stamp,
@@ -380,7 +380,7 @@ fn check(state: &State, order: &Create) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// An order to change what has no effect outside the roll.
+/// Changes attributes of a tenant that exist only in the registry, and so need no operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -395,7 +395,7 @@ pub struct Update {
 }
 
 impl Update {
-    /// The reason of its audit record. Subjects can identify people, so only domains are spelled out.
+    /// The text of its audit record. Subject claims can identify people, so only domain claims are spelled out.
     pub(crate) fn summary(&self) -> String {
         let Some(claims) = &self.claims else {
             return String::new();
@@ -514,18 +514,18 @@ pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result
     Ok(change)
 }
 
-/// An order to take a tenant out.
+/// Deletes a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Delete {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub etag: String,
-    /// The slug, typed again.
+    /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
     pub turn: SchedulingOptions,
-    /// Takes no final backup, also if the tenant has a store.
+    /// Takes no final backup, even if the tenant has a store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_backup: bool,
     /// Drops the database without loading the final backup first.
@@ -559,7 +559,7 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     operation::open(state, at, actor, opening)
 }
 
-/// It has its tenant now, if that may go. It is served until its turn comes.
+/// Gives the tenant to the operation, if it may be deleted. The tenant is served until the operation starts.
 pub(crate) fn hold_to_delete(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     tenant.check_not_held()?;
     tenant.operation = Some(operation.clone());

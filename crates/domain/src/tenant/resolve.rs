@@ -28,24 +28,25 @@ pub struct Resolution {
     pub number: PlacementNumber,
     pub role: String,
     pub credential_version: u64,
-    /// Where to write, by network. Empty: nowhere now.
+    /// The endpoints for writing, one for each network. Empty if the tenant cannot be written to now.
     pub write: Arc<[Endpoint]>,
     pub schema_version: u32,
     pub claims: Arc<[Claim]>,
     pub modified: Revision,
-    /// Who goes there would not come in, as its agent has tried. Left out while they do.
+    /// Why the agent's login probe fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
     /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
-    /// Set in a group with standbys, in an external group, during a switch, and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
+    /// Set if the group has standbys or is external, during a switch, and while the primary has yet to admit the
+    /// tenant. Never set for a fenced group. Not stored, like `settings`.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
-    /// Not stored either.
+    /// Not stored, like `settings`.
     #[serde(skip)]
     pub attributes: Attributes,
-    /// Not stored either.
+    /// Not stored, like `settings`.
     #[serde(skip)]
     pub trust: Trust,
 }
@@ -60,7 +61,7 @@ pub enum Trust {
 }
 
 impl Trust {
-    /// For the tenants of a group.
+    /// The trust for the tenants of a group.
     pub fn of(state: &State, group: &Name) -> Trust {
         match state.external_groups.get(group) {
             Some(external) => Trust::Provider(external.ca.clone()),
@@ -96,9 +97,9 @@ pub struct Attributes {
 /// The endpoints of a group with standbys, in all networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
-    /// Of the standbys that may serve reads.
+    /// The endpoints of the standbys that may serve reads.
     pub read: Vec<Endpoint>,
-    /// Of every member.
+    /// The endpoints of every member.
     pub members: Vec<Endpoint>,
     pub has_primary: bool,
     /// Only the tenant's online move keeps clients from the primary.
@@ -121,7 +122,7 @@ impl Resolution {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| r.is_switching)
     }
 
-    /// The place to write as one network sees it.
+    /// The write endpoint in one network.
     pub fn endpoint(&self, network: &str) -> Option<&Endpoint> {
         self.write.iter().find(|e| e.is_in(network))
     }
@@ -134,7 +135,7 @@ pub fn by_claim(state: &State, claim: &Claim) -> Result<Resolution, Refusal> {
     Ok(of(state, tenant))
 }
 
-/// A tenant's resolution. A fenced group, and one whose group is not known, names no host.
+/// A tenant's resolution. It names no host if the tenant's group is fenced or unknown.
 pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     let group = state.groups.get(&tenant.placement.group);
     let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
@@ -171,7 +172,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     }
 }
 
-/// The group's epoch, without those that only handed an external server to another agent.
+/// The group's epoch, not counting epochs that only handed an external server to another agent.
 fn server_epoch(state: &State, group: &Group) -> Epoch {
     let external = state.external_groups.get(&group.name);
     let skipped = external.map_or(0, |external| external.agent_epochs);
@@ -205,7 +206,7 @@ fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Repli
     }))
 }
 
-/// A client could not verify an external server whose CA is not known.
+/// Whether an external server's CA is still unknown, so that a client could not verify the server.
 fn lacks_ca(state: &State, group: &Group) -> bool {
     let external = state.external_groups.get(&group.name);
     external.is_some_and(|external| external.ca.is_none())

@@ -6,8 +6,8 @@
 //! | `sso/NAME` | sessions only, one of which may be a certificate | the first sign-in |
 //! | `token/NAME` | one bearer token | an admin |
 //!
-//! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes of
-//! their secrets are stored. The provider's refresh tokens are stored encrypted.
+//! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes
+//! of their secrets are stored. The provider's refresh tokens are stored encrypted.
 
 pub mod enrollment;
 pub mod profile;

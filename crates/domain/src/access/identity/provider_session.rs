@@ -23,7 +23,8 @@ pub struct ProviderSession {
     pub refresh_token: Option<Sealed>,
     /// When the provider last confirmed the person.
     pub confirmed: Stamp,
-    /// Whether the UserInfo response listed groups at sign-in. If so, a later response without groups means "no groups".
+    /// Whether the UserInfo response listed groups at sign-in.
+    /// If so, a later response without groups means "no groups".
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub groups_in_user_info: bool,
 }

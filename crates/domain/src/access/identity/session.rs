@@ -52,7 +52,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Whether a browser session has reached its idle limit. `seen` is its last use on this node, perhaps not yet recorded.
+    /// Whether a browser session has reached its idle limit.
+    /// `seen` is its last use on this node, perhaps not yet recorded.
     pub fn is_idle(&self, seen: Stamp, now: Stamp) -> bool {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }

@@ -125,7 +125,8 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
     state.edit_tenant(&tenant.id, at, |_| Ok(()))
 }
 
-/// Cancels every copy's expiry after a registry restore, since an operator may have done so after the registry's backup.
+/// Cancels every copy's expiry after a registry restore, since an operator may have done so after the registry's
+/// backup.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
     let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));

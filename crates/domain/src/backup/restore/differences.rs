@@ -6,7 +6,8 @@ use crate::values::Name;
 
 /// The reason of an operation whose load found differences.
 pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
-/// The capability that an agent reports if it records and compares definitions and row hashes, and can accept differences.
+/// The capability that an agent reports if it records and compares definitions and row hashes, and can accept
+/// differences.
 pub const CAPABILITY: &str = "accept_differences";
 /// How many differences an operation keeps.
 pub const KEPT_MAX: usize = 50;

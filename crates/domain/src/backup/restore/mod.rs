@@ -477,7 +477,8 @@ impl Restore {
         mask::check_supported(state, copy)
     }
 
-    /// Checks the encryption of the groups that receive data. A group that replays an archive receives all tenants in it.
+    /// Checks the encryption of the groups that receive data.
+    /// A group that replays an archive receives all tenants in it.
     fn check_encryption(&self, state: &State, tenant: &Tenant) -> Result<(), Refusal> {
         let is_required = encryption::is_required_by(state, tenant);
         let own = state.group(&tenant.placement.group)?;

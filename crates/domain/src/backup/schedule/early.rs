@@ -1,5 +1,5 @@
-//! Plans the backups and drills that do not wait for a tenant's regular time: each tenant's first backup, and a drill of
-//! each new schema version.
+//! Plans the backups and drills that do not wait for a tenant's regular time:
+//! each tenant's first backup, and a drill of each new schema version.
 //!
 //! A new store or a bulk import makes thousands of first backups due at once. So they use only the capacity that the
 //! regular schedule leaves, and each region runs only a few.

@@ -238,7 +238,8 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             let region = &state.backup_stores.get(&backups.first()?.store)?.region;
             let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
             let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
-            // Prefer the tenant's own group, which has written to the store. Others in the store's region should reach it too.
+            // Prefer the tenant's own group, which has written to the store.
+            // Others in the store's region should reach it too.
             let own = own.and_then(|own| usable.get(own));
             own.or_else(|| usable.values().find(|g| g.region == *region)).map(|group| &group.name)
         })?;

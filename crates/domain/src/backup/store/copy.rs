@@ -193,7 +193,8 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
             let has_lost = share.backups().any(|(_, b)| b.copied && lost.contains(&b.at.id));
             let done = share.backups().filter(|(_, b)| copied.contains(&b.at.id));
             let done: Vec<_> = done.map(|(tenant, b)| (tenant.clone(), b.at.clone())).collect();
-            // If one backup is lost, others may be too, so all are marked as not copied. Agents skip those that they find.
+            // If one backup is lost, others may be too, so all are marked as not copied.
+            // Agents skip those that they find.
             if has_lost {
                 forget_copied(state, &progress.of);
                 progress.archives.clear();

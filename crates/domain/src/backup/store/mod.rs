@@ -35,8 +35,8 @@ pub struct Store {
     pub added: Stamp,
     /// The revision at which it was first added. A region's new backups go to its store with the highest one.
     pub revision: Revision,
-    /// The store has held backups, so it should still hold tenants' keys. Adding the store again resets this, for the case
-    /// that its folder was emptied.
+    /// The store has held backups, so it should still hold tenants' keys. Adding the store again resets this, for the
+    /// case that its folder was emptied.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_held_backups: bool,
 }
@@ -65,7 +65,8 @@ pub struct Add {
     pub s3: Option<S3>,
     /// `None`: 7 for a new store, and unchanged for an existing one.
     pub pitr_days: Option<u32>,
-    /// Makes the store a copy of the named one, so that it gets no new backups itself. `None` keeps an existing store's role.
+    /// Makes the store a copy of the named one, so that it gets no new backups itself.
+    /// `None` keeps an existing store's role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Name>,
 }

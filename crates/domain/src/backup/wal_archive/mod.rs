@@ -138,8 +138,8 @@ impl Archive {
         self.contents.as_ref().is_some_and(|contents| contents.is_growing)
     }
 
-    /// The latest time that the archive might cover, if it may have grown since its last report and no further report will
-    /// come. Only a restore, which reads the archive, finds the real end.
+    /// The latest time that the archive might cover, if it may have grown since its last report and no further report
+    /// will come. Only a restore, which reads the archive, finds the real end.
     pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
         if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {

@@ -123,7 +123,8 @@ pub enum Auth {
     InstanceRole,
 }
 
-/// The id of the WAL key with this number. The number is the key's creation time in seconds, or 0 for the first root key.
+/// The id of the WAL key with this number.
+/// The number is the key's creation time in seconds, or 0 for the first root key.
 pub fn wal_key_id(first: &str, number: u64) -> String {
     match number {
         0 => first.to_owned(),

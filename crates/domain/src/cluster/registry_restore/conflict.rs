@@ -8,7 +8,8 @@ use crate::ids::{PlacementNumber, Revision, Stamp, TenantId};
 use crate::tenant::Status;
 use crate::values::{Claim, Name};
 
-/// Keeps a tenant fenced until an operator decides. Resuming the tenant takes its claims back; deleting it releases them.
+/// Keeps a tenant fenced until an operator decides. Resuming the tenant takes its claims back;
+/// deleting it releases them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreConflict {

@@ -141,7 +141,8 @@ fn release(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Rebuilds a tenant from its record, keeping fields that records omit. Claims that another tenant holds become a conflict.
+/// Rebuilds a tenant from its record, keeping fields that records omit.
+/// Claims that another tenant holds become a conflict.
 fn take_over(
     state: &mut State,
     at: Stamp,

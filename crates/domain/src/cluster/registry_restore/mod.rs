@@ -151,7 +151,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     Ok(RestoredState { node, applied, verdicts, unsaid })
 }
 
-/// Bumps epochs and placement numbers. Agents reject orders from older epochs, and clients compare placement numbers first.
+/// Bumps epochs and placement numbers.
+/// Agents reject orders from older epochs, and clients compare placement numbers first.
 fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for group in state.groups.clone().values() {
         let mut group = group.clone();

@@ -1,4 +1,5 @@
-//! Compares the snapshot with agents' later records, and decides what to do with each tenant and group. Changes nothing.
+//! Compares the snapshot with agents' later records, and decides what to do with each tenant and group.
+//! Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,8 +109,8 @@ pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     state.tenants.values().filter(is_unsaid).count() as u64
 }
 
-/// Whether a record is no newer than the snapshot. Such a record is ignored: it may come from a node that has since been
-/// removed, or from a period that an earlier restore undid.
+/// Whether a record is no newer than the snapshot. Such a record is ignored: it may come from a node that has since
+/// been removed, or from a period that an earlier restore undid.
 fn is_old(state: &State, statement: &Statement) -> bool {
     statement.revision <= state.revision
 }
@@ -246,7 +247,8 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
     };
     match (operation.kind, status) {
         (Kind::Onboard, Status::Provisioning) | (Kind::Offboard, Status::Deleting) => (None, true),
-        // The record has the published password. Whether the rotation finishes or is undone, it disables the unused login.
+        // The record has the published password.
+        // Whether the rotation finishes or is undone, it disables the unused login.
         (Kind::Rotate, Status::Active | Status::Suspended) => (None, true),
         (Kind::Onboard, Status::Active | Status::Suspended) => (Some(End::Done), false),
         (Kind::Offboard, Status::Active | Status::Suspended) => (Some(End::Undone), false),
@@ -254,7 +256,8 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
     }
 }
 
-/// Handles a tenant in the snapshot that has a later record of its deletion. With an open offboarding that is no conflict.
+/// Handles a tenant in the snapshot that has a later record of its deletion.
+/// With an open offboarding that is no conflict.
 fn gone(
     state: &State,
     known: &Tenant,
@@ -271,7 +274,8 @@ fn gone(
     Some(draft)
 }
 
-/// Flags a tenant that its agent has no record of. Records arrive in order, so a later one shows that it was not hosted.
+/// Flags a tenant that its agent has no record of.
+/// Records arrive in order, so a later one shows that it was not hosted.
 fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));

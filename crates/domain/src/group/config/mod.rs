@@ -65,8 +65,8 @@ pub struct Status {
     /// PostgreSQL runs from program files that have been replaced since it started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub programs_replaced: bool,
-    /// This primary has standbys, and its pending restart lowers a limit such as `max_connections`. A standby cannot run
-    /// with a lower limit than its primary, so the primary restarts first, without a switchover.
+    /// This primary has standbys, and its pending restart lowers a limit such as `max_connections`. A standby cannot
+    /// run with a lower limit than its primary, so the primary restarts first, without a switchover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lowers_limits: bool,
 }

@@ -4,7 +4,8 @@
 pub const VALUE_BYTES_MAX: usize = 255;
 const NAME_BYTES_MAX: usize = 63;
 
-/// The libraries that may be preloaded. They run no commands, log no data, and start no worker that connects to a database.
+/// The libraries that may be preloaded.
+/// They run no commands, log no data, and start no worker that connects to a database.
 const HARMLESS_LIBRARIES: [&str; 5] = ["pg_stat_statements", "pg_trgm", "plpgsql", "postgis-3", "vector"];
 pub const ABOUT_PG_CRON: &str = "pg_cron keeps the jobs of a whole server in one database and can run them in any other, \
     so it cannot be confined to a tenant; schedule jobs in the application";

@@ -64,7 +64,8 @@ pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
     Feature::ALL.map(|feature| feature.support(&has)).into()
 }
 
-/// A group's feature table. It is empty for a Reeve-managed group. Rows that depend on capabilities appear once those are measured.
+/// A group's feature table. It is empty for a Reeve-managed group.
+/// Rows that depend on capabilities appear once those are measured.
 pub fn of_group(state: &State, group: &Group) -> Vec<FeatureSupport> {
     let rows = Feature::ALL.into_iter();
     rows.filter_map(|feature| row(state, &group.name, feature)).collect()
@@ -108,7 +109,8 @@ pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + us
     needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
 }
 
-/// One feature's row. An agent that cannot reach its server has measured nothing, which must not look like missing rights.
+/// One feature's row.
+/// An agent that cannot reach its server has measured nothing, which must not look like missing rights.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
         return None;

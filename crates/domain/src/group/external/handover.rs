@@ -18,7 +18,8 @@ use crate::values::Name;
 /// How long a spare agent must have been able to act while the acting agent was not. When a server comes back, its
 /// agents notice at different times.
 pub const GRACE_MS: u64 = 5_000;
-/// The minimum time between two handovers caused by an unusable server. Each handover makes clients replace their pools.
+/// The minimum time between two handovers caused by an unusable server.
+/// Each handover makes clients replace their pools.
 pub const REPEAT_MS: u64 = 30_000;
 
 /// The role in an agent's latest report.

@@ -43,11 +43,13 @@ pub struct ExternalServer {
     pub problem: String,
 }
 
-/// What State holds for an external group, in addition to its [`Group`]. Each change of it also changes `Group::modified`.
+/// What State holds for an external group, in addition to its [`Group`].
+/// Each change of it also changes `Group::modified`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalGroup {
-    /// The id that marks this cluster's objects on the server. It stays the same when a restore gives the cluster a new id.
+    /// The id that marks this cluster's objects on the server.
+    /// It stays the same when a restore gives the cluster a new id.
     pub cluster_id: String,
     /// The last system identifier that an acting agent reported while it could use the server.
     pub system_identifier: String,
@@ -206,7 +208,8 @@ pub fn has_ca(state: &State, group: &Group, agent: &Name, ca: &ProviderCa) -> bo
     })
 }
 
-/// Stores an agent's facts. The acting agent's new CA or incarnation begins a new epoch, so that clients replace their pools.
+/// Stores an agent's facts.
+/// The acting agent's new CA or incarnation begins a new epoch, so that clients replace their pools.
 pub(super) fn report(
     state: &mut State,
     at: Stamp,

@@ -1,8 +1,8 @@
 //! Finds a group's newest member after a restore of the registry, which may have forgotten failovers.
 //!
-//! The restore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its quorum,
-//! or when an election ends. Such an election needs every member, because any of them may have been the only one to
-//! receive a commit since the backup.
+//! The restore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its
+//! quorum, or when an election ends. Such an election needs every member, because any of them may have been the only
+//! one to receive a commit since the backup.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -28,7 +28,8 @@ impl Replication {
         self.quorums.contains(&Quorum::unknown())
     }
 
-    /// [`abandoned_epochs`](Self::abandoned_epochs), and the epoch up to which this member's own history is not trusted.
+    /// [`abandoned_epochs`](Self::abandoned_epochs), and the epoch up to which this member's own history is not
+    /// trusted.
     pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
         let mut epochs = self.abandoned_epochs();
         epochs.extend(self.distrusted.get(member));
@@ -98,9 +99,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The members that must be cloned again and are not marked yet: those that are absent, or last followed a different
-    /// leader than the candidate did. Such a member may have been promoted at the same position with the same timeline
-    /// number, and PostgreSQL could not tell the two histories apart.
+    /// The members that must be cloned again and are not marked yet: those that are absent, or last followed a
+    /// different leader than the candidate did. Such a member may have been promoted at the same position with the same
+    /// timeline number, and PostgreSQL could not tell the two histories apart.
     pub(super) fn members_to_distrust(&self, candidate: &Name) -> BTreeSet<Name> {
         let replication = self.replication;
         let wal_epoch = |name: &Name| self.position(name).map(|position| position.wal_epoch);

@@ -278,7 +278,8 @@ impl Replication {
     }
 }
 
-/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag. It must be streaming.
+/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag.
+/// It must be streaming.
 pub fn switchover_target(
     group: &Group,
     replication: &Replication,

@@ -1,7 +1,7 @@
 //! Refuses operators' commands that would discard acknowledged commits, unless the loss is accepted.
 //!
-//! A failover checks this itself. The other commands depend on the members' reports, so the registry's leader checks them
-//! before it proposes them.
+//! A failover checks this itself.
+//! The other commands depend on the members' reports, so the registry's leader checks them before it proposes them.
 
 use super::commands::Action;
 use super::{Durability, Observation, Phase, Quorum, Replication, Role};

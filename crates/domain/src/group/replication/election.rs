@@ -13,7 +13,8 @@ use crate::values::Name;
 
 /// How long an election waits for a standby that is alive, before it takes a second choice.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
-/// The grace period after an operator's command. It is longer because the operator wants a standby, not the old primary.
+/// The grace period after an operator's command.
+/// It is longer because the operator wants a standby, not the old primary.
 const REQUESTED_GRACE_MS: u64 = 20_000;
 /// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
@@ -148,8 +149,8 @@ impl<'a> Planner<'a> {
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// The candidate of an abandoned promotion. It is as safe as when it was chosen, because no client has written since.
-    /// That may be impossible to prove again, because members that began to copy from it report no position.
+    /// The candidate of an abandoned promotion. It is as safe as when it was chosen, because no client has written
+    /// since. That may be impossible to prove again, because members that began to copy from it report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
@@ -171,8 +172,9 @@ impl<'a> Planner<'a> {
             && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
     }
 
-    /// Whether a switchover should briefly wait for a second standby, although it needs only its target's report. A primary
-    /// promoted without a quorum must finish a checkpoint before it can adopt one, which takes longer than this wait.
+    /// Whether a switchover should briefly wait for a second standby, although it needs only its target's report. A
+    /// primary promoted without a quorum must finish a checkpoint before it can adopt one, which takes longer than this
+    /// wait.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
         let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
@@ -188,8 +190,8 @@ impl<'a> Planner<'a> {
         self.now.millis_since(election.began.max(retried.unwrap_or_default()))
     }
 
-    /// The epoch to abandon if a forced failover's candidate missed the last promotion. Such a candidate has, or will take,
-    /// a timeline number that is already in use.
+    /// The epoch to abandon if a forced failover's candidate missed the last promotion. Such a candidate has, or will
+    /// take, a timeline number that is already in use.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
         let last = self.replication.history.iter().rfind(|promotion| promotion.timeline.is_some())?;
         let wal_epoch = self.position(candidate)?.wal_epoch;
@@ -218,8 +220,8 @@ impl<'a> Planner<'a> {
         history.take_while(|promotion| promotion.timeline.is_none())
     }
 
-    /// A member's failed promotions, divided by two. So each candidate gets a second try, because changing the candidate
-    /// makes members clone again.
+    /// A member's failed promotions, divided by two. So each candidate gets a second try, because changing the
+    /// candidate makes members clone again.
     pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }

@@ -149,7 +149,8 @@ pub fn can_fail_over(
         && matches!(decision, Decision::Commit(Transition::Elect(_)))
 }
 
-/// Whether operators count on an automatic failover: the group has a standby in its region that may be promoted, and is not paused.
+/// Whether operators count on an automatic failover:
+/// the group has a standby in its region that may be promoted, and is not paused.
 pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
     let mut standbys = group.standbys();
     standbys.any(|m| replication.share_region(&m.name, &group.primary) && group.is_promotable(&m.name))

@@ -32,7 +32,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a strict primary has lost all local standbys. Two must be healthy, since its successor needs a standby too.
+    /// Whether a strict primary has lost all local standbys.
+    /// Two must be healthy, since its successor needs a standby too.
     fn is_cut_off(&self, primary: &Report) -> bool {
         let (replication, name) = (self.replication, &self.group.primary);
         let local = || {
@@ -60,15 +61,16 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a member's WAL position counts in an election. A standby that was promoted by hand may have the longest WAL
-    /// and still lack commits. The old primary always has them all.
+    /// Whether a member's WAL position counts in an election. A standby that was promoted by hand may have the longest
+    /// WAL and still lack commits. The old primary always has them all.
     pub(super) fn has_valid_position(&self, name: &Name, report: &Report) -> bool {
         let is_forced = matches!(&self.replication.phase, Phase::Electing(election)
             if election.cause == Cause::Forced && election.target.as_ref() == Some(name));
         report.left_history_at.is_none() || *name == self.group.primary || is_forced
     }
 
-    /// Whether a standby has diverged from the primary, and a candidate has all WAL that it acknowledged before diverging.
+    /// Whether a standby has diverged from the primary, and a candidate has all WAL that it acknowledged before
+    /// diverging.
     pub(super) fn is_superseded(&self, name: &Name) -> bool {
         let members = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         let reports = members.filter_map(|member| self.report(member));

@@ -51,8 +51,8 @@ pub struct Replication {
     pub phase: Phase,
     /// `None`: the default for the number of members.
     pub durability: Option<Durability>,
-    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary should
-    /// use the last one; the others are dropped once it confirms that it does.
+    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary
+    /// should use the last one; the others are dropped once it confirms that it does.
     pub quorums: Vec<Quorum>,
     /// When the wanted quorum last changed. The primary confirms it by this number.
     pub quorum_revision: Revision,
@@ -274,9 +274,9 @@ impl Replication {
     }
 
     /// The epochs of promotions that a later promoted member may have missed. The two members may have chosen the same
-    /// timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later epoch
-    /// than all of these. Even a member whose agent missed such an epoch is affected, because a standby follows its upstream
-    /// to a new timeline by itself.
+    /// timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later
+    /// epoch than all of these. Even a member whose agent missed such an epoch is affected, because a standby follows
+    /// its upstream to a new timeline by itself.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),

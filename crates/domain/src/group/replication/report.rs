@@ -47,8 +47,8 @@ pub struct Report {
     pub epoch: Epoch,
     pub role: Role,
     pub timeline: u32,
-    /// Set during an election, once it has stopped receiving and has replayed all of its WAL. Never set while it may lack
-    /// WAL that it once acknowledged: from the start of a clone or rewind until it has caught up.
+    /// Set during an election, once it has stopped receiving and has replayed all of its WAL. Never set while it may
+    /// lack WAL that it once acknowledged: from the start of a clone or rewind until it has caught up.
     pub position: Option<Position>,
     /// For a standby: it has received no WAL for at least this long.
     pub quiet_ms: u64,
@@ -90,7 +90,7 @@ pub struct Observation {
     pub reports: BTreeMap<Name, Report>,
     /// For how long this leader has been collecting reports.
     pub leader_age_ms: u64,
-    /// The time since the group's primary last reported itself as [`Role::Primary`], which renews its lease. It is at most
-    /// `leader_age_ms`, because the previous leader may have renewed the lease.
+    /// The time since the group's primary last reported itself as [`Role::Primary`], which renews its lease. It is at
+    /// most `leader_age_ms`, because the previous leader may have renewed the lease.
     pub lease_age_ms: u64,
 }

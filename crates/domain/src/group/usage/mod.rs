@@ -21,7 +21,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
-/// The capability that an agent reports if it lists the largest tables, and checks a session's start times before signalling it.
+/// The capability that an agent reports if it lists the largest tables, and checks a session's start times before
+/// signalling it.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// An older report counts as missing.
 const FRESH_MS: u64 = 30_000;

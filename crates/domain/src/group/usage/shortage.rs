@@ -82,7 +82,8 @@ fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) 
     is_short.then_some(shortage)
 }
 
-/// Whether a disk is short of space. A shortage ends only 10% above the threshold, so that flapping does not fill the log.
+/// Whether a disk is short of space.
+/// A shortage ends only 10% above the threshold, so that flapping does not fill the log.
 fn is_short(disk: &Disk, was_short: bool) -> bool {
     let margin = if was_short { disk.min_free_bytes / 10 } else { 0 };
     matches!(disk.purpose, Purpose::Data | Purpose::Wal)

@@ -38,7 +38,8 @@ pub struct AuditOnly {
     pub tenant: Option<TenantId>,
     /// Identifies the object, for example by a version or a serial number.
     pub detail: String,
-    /// The validity of a certificate issued to the principal that `resource` names. It is kept in `State::certificates`.
+    /// The validity of a certificate issued to the principal that `resource` names.
+    /// It is kept in `State::certificates`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validity: Option<Validity>,
 }

@@ -521,8 +521,8 @@ impl Command {
     }
 }
 
-/// A command's result. It holds only ids; callers read the objects from State at the answer's revision or later. Results
-/// are saved for a day, so a rare large variant must not make the others larger.
+/// A command's result. It holds only ids; callers read the objects from State at the answer's revision or later.
+/// Results are saved for a day, so a rare large variant must not make the others larger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Answer {

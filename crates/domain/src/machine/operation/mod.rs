@@ -167,7 +167,8 @@ impl Kind {
         self.lock() != Lock::Tenant && self != Kind::PlanMove
     }
 
-    /// Whether the tenant is out of service while this kind runs. If so, the tenant fails when the operation gets stuck.
+    /// Whether the tenant is out of service while this kind runs.
+    /// If so, the tenant fails when the operation gets stuck.
     fn holds_its_tenant(self) -> bool {
         matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
     }
@@ -208,8 +209,8 @@ impl Operation {
         self.ended.is_some()
     }
 
-    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why. A dropped database
-    /// cannot be brought back, and a published password is already in use.
+    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why. A dropped
+    /// database cannot be brought back, and a published password is already in use.
     fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
         if let Some(task) = &self.task {
             return task.workflow().stays_forward(self);

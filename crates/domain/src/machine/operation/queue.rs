@@ -4,7 +4,8 @@
 //! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(capacity)──► running
 //!                      └──(its change is no longer possible)──► undone
 //! ```
-//! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of capacity.
+//! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of
+//! capacity.
 //!
 //! Among the operations that could start, the highest priority goes first, and then the oldest.
 
@@ -326,7 +327,8 @@ fn location<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'
     Some((&group.primary, &group.region))
 }
 
-/// Whether an operation counts towards the limits. One that waits for a person or for clients does not: that can take days.
+/// Whether an operation counts towards the limits. One that waits for a person or for clients does not:
+/// that can take days.
 pub(crate) fn is_at_work(operation: &Operation) -> bool {
     let step = operation.open_step().map(|(step, _)| step.goal);
     step.is_some_and(|goal| goal != Goal::DrainClients) && !online::is_following(operation)

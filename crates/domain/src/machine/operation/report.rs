@@ -440,7 +440,8 @@ fn is_outage(code: &str) -> bool {
         || code.starts_with("57P")
 }
 
-/// Handles a step's permanent failure. The operation is undone, or gets stuck if it is already undoing or cannot be undone.
+/// Handles a step's permanent failure.
+/// The operation is undone, or gets stuck if it is already undoing or cannot be undone.
 fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let index = operation.cursor;
     let workflow = operation.task.as_ref().map(|task| task.workflow());

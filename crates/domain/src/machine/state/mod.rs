@@ -377,8 +377,8 @@ impl State {
         self.placed.get(group).map_or(0, OrdSet::len)
     }
 
-    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast: a group with more
-    /// than one tenant cannot be dedicated, and its tenants are not read.
+    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast: a group with
+    /// more than one tenant cannot be dedicated, and its tenants are not read.
     pub fn has_dedicated(&self, group: &Name) -> bool {
         let only = self.placed.get(group).filter(|held| held.len() == 1);
         only.and_then(|held| self.tenants.get(held.get_min()?))

@@ -8,7 +8,7 @@ use crate::ids::{AlertId, Stamp};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// Somebody looks after it.
+/// Records that an operator is handling an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AlertAcknowledgement {
@@ -17,17 +17,17 @@ pub struct AlertAcknowledgement {
     pub note: String,
 }
 
-/// An order to write down, or to take back, that somebody looks after an alert.
+/// Acknowledges an alert, or withdraws the acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acknowledge {
     pub alert: AlertId,
     pub note: String,
-    /// Nobody looks after it any more.
+    /// Withdraw the acknowledgement.
     pub undo: bool,
 }
 
-/// An order to raise an alert that means nothing but that alerts arrive. It resolves by itself.
+/// Raises an alert that only tests delivery. It resolves by itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TestAlert {
@@ -36,10 +36,10 @@ pub struct TestAlert {
 
 /// The longest note, in bytes.
 pub const NOTE_BYTES_MAX: usize = 200;
-/// What a test is about.
+/// The subject of a test alert.
 const TEST_SUBJECT: &str = "alerts";
 
-/// Only an open alert can be looked after; once it is resolved that is over.
+/// Sets or withdraws an acknowledgement. Refuses an alert that is resolved.
 pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -> Result<Change, Refusal> {
     check(&order.note)?;
     let known = state.alerts.get(&order.alert);
@@ -64,7 +64,7 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
     Ok(Change::of(format!("alert/{}", order.alert)))
 }
 
-/// Raises the test. One that is open already would say nothing new.
+/// Raises the test alert. Refuses if one is already open.
 pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, AlertId), Refusal> {
     check(&order.note)?;
     let id = id(Kind::Test, TEST_SUBJECT);

@@ -8,27 +8,27 @@ use crate::tenant::isolation::Severity;
 /// What is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
-    /// An agent is not heard.
+    /// An agent sends no heartbeats.
     AgentSilent,
     /// An instance's PostgreSQL does not answer its agent.
     PostgresDown,
-    /// Services of active tenants do not come in.
+    /// The login probes of active tenants fail.
     TenantsNotReady,
-    /// Somebody may read or write what is not theirs.
+    /// A role can read or write another tenant's data.
     IsolationFindingCritical,
-    /// One wall of two is weaker than it should be.
+    /// One of two layers of isolation is weaker than it should be.
     IsolationFindingWarning,
-    /// Nobody looks whether the walls stand.
+    /// Isolation checks have not run recently.
     IsolationAuditStale,
-    /// PostgreSQL is about to take no more writes.
+    /// PostgreSQL is about to refuse writes to prevent transaction id wraparound.
     TransactionIdsEnding,
-    /// Rows are not frozen as fast as transactions are made.
+    /// Freezing does not keep up with the use of transaction ids.
     TransactionIdsAging,
-    /// Operations wait for a person.
+    /// Operations are stuck, and need an operator.
     OperationStuck,
-    /// Credentials are older than the schedule lets them be.
+    /// Credentials are older than the rotation schedule allows.
     CredentialOverdue,
-    /// Somebody tries whether alerts arrive.
+    /// An operator is testing alert delivery.
     Test,
     /// An election has not ended.
     GroupWithoutPrimary,
@@ -60,7 +60,7 @@ pub enum Kind {
     SchemaDrift,
     /// Change streams are far behind their databases.
     StreamLagging,
-    /// Change streams that should send do not.
+    /// Change streams are not sending although they should be.
     StreamDown,
     /// A group cannot archive its WAL or take a base backup.
     WalArchiveStalled,
@@ -113,7 +113,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them; the worst are the first.
+    /// Every kind, the most severe first.
     pub const ALL: [Kind; 51] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
@@ -168,7 +168,7 @@ impl Kind {
         Kind::Test,
     ];
 
-    /// Its name, for people, machines and runbooks.
+    /// Its name in the API, in the CLI and in runbooks.
     pub fn name(self) -> &'static str {
         match self {
             Kind::AgentSilent => "AgentSilent",
@@ -339,7 +339,7 @@ impl Kind {
         }
     }
 
-    /// What it means, in a line.
+    /// A one-line description of the kind.
     pub fn summary(self) -> &'static str {
         match self {
             Kind::AgentSilent => {

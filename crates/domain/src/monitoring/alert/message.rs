@@ -1,6 +1,6 @@
 //! Names an alert's tenant and group, and states what is wrong in one sentence.
 //!
-//! Nothing here is stored. The stored alert has only ids, so it keeps no name of a tenant that is erased.
+//! Nothing here is stored. A stored alert has only ids, so it does not retain the name of an erased tenant.
 
 use super::{Alert, Kind};
 use crate::backup::deleted;
@@ -24,9 +24,9 @@ pub struct Names {
     pub tenant: Option<TenantId>,
     /// `None` once the registry has forgotten a deleted tenant. Messages then use the id.
     pub slug: Option<Slug>,
-    /// The group that the subject is, or is a member of.
+    /// The subject if that is a group, or the subject's group if it is a member.
     pub group: Option<Name>,
-    /// Each tenant that it lists, once, beginning with `tenant`.
+    /// Every tenant that the alert lists, without duplicates, beginning with `tenant`.
     pub all: Vec<NamedTenant>,
 }
 
@@ -170,14 +170,14 @@ impl Alert {
     /// Whether it affects only the tenants in `names`. Otherwise it may affect every tenant of its group or channel.
     pub fn lists_all_tenants(&self, names: &Names) -> bool {
         match self.count {
-            // One database's age stops the whole server.
+            // Wraparound in one database stops the whole server.
             _ if self.kind == Kind::TransactionIdsEnding => false,
             0 | 1 => names.tenant.is_some(),
             count => self.tenants.len() == count as usize,
         }
     }
 
-    /// What is wrong with whom, in one sentence.
+    /// One sentence that names the subject and the problem.
     pub fn message(&self, names: &Names) -> String {
         let Some((problem, cause)) = self.problem_and_cause(names) else {
             return self.general_message(names);
@@ -193,7 +193,7 @@ impl Alert {
         sentence(&format!("{problem}{cause}{more}"))
     }
 
-    /// A sentence that uses nothing of the detail, and so names no tenant.
+    /// Like [`Self::message`], but without the detail, so that it names no tenant.
     pub fn general_message(&self, names: &Names) -> String {
         sentence(&format!("{}: {}", self.place(names), self.kind.summary()))
     }

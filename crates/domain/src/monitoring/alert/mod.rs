@@ -22,7 +22,7 @@ pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, repor
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
 
-/// Something that somebody should know of, about one subject.
+/// One problem of one subject that operators should know about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Alert {
@@ -31,15 +31,15 @@ pub struct Alert {
     /// The agent or the group that it is about.
     pub subject: String,
     pub detail: String,
-    /// How many things of the kind it stands for.
+    /// How many occurrences it covers, such as affected tenants.
     pub count: u32,
     pub raised: Stamp,
-    /// When it was over.
+    /// When it was resolved.
     pub resolved: Option<Stamp>,
     pub acknowledged: Option<AlertAcknowledgement>,
     /// How often it was raised.
     pub times: u32,
-    /// When it was last raised or resolved, or became worse: what the webhook is told of.
+    /// The revision at which it was last raised, resolved or became worse. Each such change is sent to the webhook.
     pub turned: Revision,
     pub modified: Revision,
     /// See [`RaisedAlert::tenants`].
@@ -47,9 +47,9 @@ pub struct Alert {
     pub tenants: Vec<TenantId>,
 }
 
-/// Alerts that may be open at once; the pilot tells the worst of them first.
+/// The most alerts that may be open at once. The leader reports the most severe first.
 pub const OPEN_MAX: usize = 2_000;
-/// Resolved ones that stay in State; the audit log keeps all.
+/// The most resolved alerts that stay in State. The audit log keeps all of them.
 pub const RESOLVED_MAX: usize = 500;
 /// The most tenants that one alert lists.
 pub const TENANTS_MAX: usize = 50;
@@ -57,13 +57,13 @@ pub const TENANTS_MAX: usize = 50;
 pub const DETAIL_BYTES_MAX: usize = 240;
 
 impl Alert {
-    /// Whether it is the case now, as far as is known.
+    /// Whether it has not been resolved.
     pub fn is_open(&self) -> bool {
         self.resolved.is_none()
     }
 }
 
-/// The id of what is wrong with a subject, whenever it is.
+/// The id of the alert of this kind about this subject. It is the same each time the alert is raised.
 pub fn id(kind: Kind, subject: &str) -> AlertId {
     let hash = digest::of_bytes(&[kind.name().as_bytes(), b"\0", subject.as_bytes()]);
     let mut first = [0; 8];

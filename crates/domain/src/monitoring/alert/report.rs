@@ -14,22 +14,22 @@ use crate::machine::state::{Change, State};
 pub struct RaisedAlert {
     pub kind: Kind,
     pub subject: String,
-    /// How many things of the kind it stands for.
+    /// How many occurrences it covers, such as affected tenants.
     pub count: u32,
     pub detail: String,
-    /// If it stands for several things: the tenant of each, the most severe first. There are fewer than `count` if some
-    /// are about a whole server, beyond [`TENANTS_MAX`], and before cluster version 11.
+    /// The tenant of each occurrence if there are several, the most severe first. The list is shorter than `count` if
+    /// some occurrences concern a whole server, if there are more than [`TENANTS_MAX`], or before cluster version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
 }
 
 impl RaisedAlert {
-    /// The id that it has whenever it is the case.
+    /// The alert's id, which is the same each time it is raised.
     pub fn id(&self) -> AlertId {
         id(self.kind, &self.subject)
     }
 
-    /// Counts one more thing, which is about this tenant.
+    /// Counts one more occurrence, which concerns this tenant.
     pub fn add(&mut self, tenant: &TenantId) {
         if self.count == 1 {
             self.tenants.extend(super::tenant_of(&self.detail));
@@ -41,7 +41,7 @@ impl RaisedAlert {
     }
 }
 
-/// The pilot's word on what is wrong and was not, or is told differently now, and on what is over.
+/// The leader's report of new, changed and resolved alerts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportAlerts {
@@ -50,7 +50,7 @@ pub struct ReportAlerts {
 }
 
 impl ReportAlerts {
-    /// What it says, in a line for the audit log: as much as fits.
+    /// One line for the audit log, cut to fit.
     pub fn summary(&self) -> String {
         let raised = self.raised.iter().map(|raised| {
             let (kind, subject) = (raised.kind.name(), &raised.subject);
@@ -62,8 +62,8 @@ impl ReportAlerts {
     }
 }
 
-/// Raises and resolves. What is said again changes nothing; what is told differently is no new alert, and what has become
-/// worse is told of again, and nobody looks after that yet.
+/// Raises and resolves alerts. A repeated alert changes nothing, and a changed detail updates the open alert. An alert
+/// that has become worse is sent to the webhook again, and loses its acknowledgement.
 pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Change, Refusal> {
     let open = state.alerts.values().filter(|alert| alert.is_open()).count();
     for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
@@ -93,7 +93,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
     })
 }
 
-/// Writes down that something is wrong; false when that is known.
+/// Raises or updates an alert. Returns false if nothing changed.
 pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bool {
     raised.tenants.truncate(TENANTS_MAX);
     let id = raised.id();
@@ -108,7 +108,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
             return false;
         }
         Some(open) if open.is_open() => {
-            // A wall that is broken in another place is another hospital's trouble.
+            // A different critical finding may affect another tenant, so it counts as worse.
             let is_other = raised.kind == Kind::IsolationFindingCritical && open.detail != detail;
             let is_worse = is_other || raised.count > open.count;
             Alert {
@@ -140,7 +140,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
     true
 }
 
-/// Resolved alerts beyond the limit leave, the oldest first; while a webhook is to be told of their end they stay.
+/// Removes the oldest resolved alerts beyond the limit, except those whose resolution the webhook has yet to receive.
 fn forget_oldest(state: &mut State) {
     let delivered_through = state.alerts_told;
     let may_leave =
@@ -165,8 +165,8 @@ pub(crate) fn clip(text: &str) -> &str {
     &text[..end]
 }
 
-/// Alerts whose last turn the webhook was not told of, in the order of their turns. What was over before it was ever told
-/// of anything is nothing to it.
+/// The alerts whose last state change the webhook has not received, in the order of those changes. Before the first
+/// delivery, only open alerts count.
 pub fn undelivered(state: &State) -> Vec<&Alert> {
     let is_pending = |alert: &&Alert| match state.alerts_told {
         Some(delivered_through) => alert.turned > delivered_through,
@@ -177,14 +177,14 @@ pub fn undelivered(state: &State) -> Vec<&Alert> {
     pending
 }
 
-/// The pilot's word that the webhook knows of every turn up to a revision.
+/// The leader's report that the webhook has received every state change up to a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MarkDelivered {
     pub through: Revision,
 }
 
-/// Never goes back, and not beyond what has happened.
+/// Advances the delivered revision. It never decreases, and may not exceed the current revision.
 pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
     if order.through > state.revision {
         let why = format!("is {}; the State is at {}", order.through, state.revision);

@@ -1,4 +1,5 @@
-//! The alerts about PostgreSQL's audit records: gaps, changed logging, emergency access, and records that are not stored.
+//! The alerts about PostgreSQL's audit records:
+//! gaps, changed logging, emergency access, and records that are not stored.
 
 use super::AlertEvaluation;
 use crate::audit::store::RESOURCE;
@@ -8,9 +9,9 @@ use crate::ids::Stamp;
 use crate::machine::state::State;
 use crate::monitoring::alert::Kind;
 
-/// Records that wait for longer raise an alert.
+/// Records that wait longer than this raise an alert.
 const STALLED_MS: u64 = 30_000;
-/// A break keeps its alert open for as long as an agent reports a problem.
+/// How long a break in a chain keeps its alert open. Agents report their own problems for the same time.
 const BREAK_MS: u64 = 3_600_000;
 
 /// Adds the alerts about auditing to an evaluation. Those of a member without a recent report stay as they are.
@@ -59,7 +60,7 @@ pub fn evaluate(
         if let Some(detail) = &report.emergency_access {
             evaluation.say(Kind::EmergencyAccess, name, detail.clone());
         }
-        // Without any store, BackupStoreMissing says what to do.
+        // Without any store, `BackupStoreMissing` is raised instead.
         match report.stalled_since.filter(|_| !state.backup_stores.is_empty()) {
             Some(since) if now.millis_since(since) >= STALLED_MS => {
                 let why = Some(report.error.as_str()).filter(|why| !why.is_empty());

@@ -1,4 +1,5 @@
-//! The alerts about backups, drills, restores, WAL archives and copies of stores, and their effect on a tenant's health.
+//! The alerts about backups, drills, restores, WAL archives and copies of stores, and their effect on a tenant's
+//! health.
 
 use std::collections::BTreeMap;
 

@@ -30,41 +30,43 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::values::Name;
 
-/// An agent that is not heard for so long is worth waking somebody. It is counted by this leader's looks alone: of what was
-/// before, and of an agent that has just come, it knows nothing.
+/// How long an agent must be silent before an alert is raised. The time is counted from this leader's own evaluations,
+/// because it knows nothing about earlier terms or about an agent that has just joined.
 const SILENT_MS: u64 = 60_000;
-/// PostgreSQL that is down is started again by its agent: that has so long.
+/// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
 /// A provider's failover usually ends within this time.
 const PROVIDER_FAILOVER_MS: u64 = 60_000;
-/// An agent that has just begun has so long for its first round.
+/// How long a newly started agent has to finish its first round of isolation checks.
 const FIRST_ROUND_MS: u64 = 120_000;
-/// A script that sets up a region adds its store just after its first host has joined.
+/// The grace period for a region without a store. A setup script adds the store just after the first host has joined.
 const FIRST_STORE_MS: u64 = 15_000;
-/// Ages of transaction ids are told in steps: they change all the time.
+/// Transaction id ages are reported in steps of this size, because they change constantly.
 const XID_STEP: u64 = 50_000_000;
-/// A tenant may be away so long while something passes.
+/// How long a tenant may be not ready before an alert is raised.
 const NOT_READY_MS: u64 = 60_000;
-/// An automatic restart after an update normally takes less.
+/// The grace period for a pending restart. An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
+/// The grace period for a failing key provider.
 /// A failing node checks every ten seconds, and an election in Vault takes less than this.
 const KEY_PROVIDER_MS: u64 = 30_000;
-/// The first change after a quiet time is overdue at once, and is normally signed within seconds.
+/// The grace period for a checkpoint.
+/// After an idle period the first change is overdue at once, but is normally signed within seconds.
 const CHECKPOINT_MS: u64 = 60_000;
-/// A stream pauses briefly for a switchover, or while its sink restarts.
+/// The grace period for a stream, which pauses briefly for a switchover or while its sink restarts.
 const STREAM_MS: u64 = 60_000;
-/// A move falls behind during a burst of writes, and a switch is called off during a long report.
+/// The grace period for a move, which may fall behind during a burst of writes, or fail to switch during a long query.
 const MOVE_MS: u64 = 15 * 60_000;
-/// A pool may use all its connections during a burst.
+/// The grace period for connection limits. A pool may use all its connections during a burst.
 const CROWDED_MS: u64 = 60_000;
-/// A test is open so long.
+/// How long a test alert stays open.
 const TEST_MS: u64 = 30_000;
-/// What comes and goes is one alert: it is over when it was over for so long.
+/// How long a problem must be gone before its alert resolves, so that a flapping problem is one alert.
 const OVER_MS: u64 = 30_000;
-/// An open alert is told differently no more often.
+/// The minimum time between updates of an open alert's detail.
 const RETOLD_MS: u64 = 60_000;
-/// Alerts in one report; the others come with the next.
+/// The most alerts in one report. The rest go into the next report.
 const REPORT_MAX: usize = 200;
 
 /// What the leader knows that is not in State.
@@ -72,19 +74,19 @@ const REPORT_MAX: usize = 200;
 pub struct AlertInputs<'a> {
     pub liveness: &'a AgentLiveness,
     pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
-    /// Of the State that is looked at: while all is well no tenant is read.
+    /// The counts for the State being evaluated. They avoid reading every tenant while all is well.
     pub census: &'a TenantCounts,
 }
 
-/// What one look finds.
+/// The result of one evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlertEvaluation {
     pub wrong: BTreeMap<AlertId, RaisedAlert>,
-    /// Nobody can tell, or something worse explains it.
+    /// Alerts whose condition cannot be determined, or that a more severe alert explains.
     pub unknown: BTreeSet<AlertId>,
 }
 
-/// What the looks before this one saw: the leader's memory.
+/// What the leader remembers from earlier evaluations.
 #[derive(Clone, Debug, Default)]
 pub struct AlertHistory {
     wrong_since: BTreeMap<AlertId, Stamp>,
@@ -92,7 +94,7 @@ pub struct AlertHistory {
     last_reported: BTreeMap<AlertId, Stamp>,
 }
 
-/// Looks at everything.
+/// Evaluates the alert rules.
 pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
     let mut evaluation = AlertEvaluation::default();
     let mut explained = instances(&mut evaluation, state, seen, now);
@@ -160,7 +162,7 @@ impl AlertEvaluation {
         self.say_all(kind, subject, &[detail]);
     }
 
-    /// Raises one alert for all of these. The caller puts the most severe first, since only its detail is kept.
+    /// Raises one alert for all of `details`. The caller puts the most severe first, since only that detail is kept.
     pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
         let tenants = details.iter().filter_map(|detail| alert::tenant_of(detail));
         self.say_of_tenants(kind, subject, details, tenants);
@@ -195,7 +197,7 @@ impl AlertEvaluation {
     }
 }
 
-/// Agents and their PostgreSQL; the groups whose tenants' troubles are explained by them.
+/// Evaluates agents and their PostgreSQL. Returns the groups whose outage explains their tenants' problems.
 fn instances<'a>(
     evaluation: &mut AlertEvaluation,
     state: &'a State,
@@ -253,7 +255,7 @@ fn instances<'a>(
     explained
 }
 
-/// A server that no agent can use has one alert, which is the group's.
+/// Evaluates a spare agent. A server that no agent can use gets one alert for the group, and none for each spare.
 fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;
     let (agent, name) = (spare.name.as_str(), &group.name);
@@ -274,7 +276,7 @@ fn problem(member: &Member) -> &str {
     reported.filter(|problem| !problem.is_empty()).unwrap_or("the server does not answer")
 }
 
-/// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
+/// Evaluates groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
 fn replication<'a>(
     evaluation: &mut AlertEvaluation,
     state: &'a State,
@@ -306,7 +308,7 @@ fn replication<'a>(
     without_primary
 }
 
-/// Nobody waits for an agent whose rights were taken away and that has nothing to look after.
+/// Whether an agent is revoked and its group has no databases. Its silence then raises no alert.
 fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
     let id = principal::agent_principal(state, agent);
     let is_revoked = state.principals.get(&id).is_some_and(|principal| principal.revoked);
@@ -410,7 +412,7 @@ fn overdue(
     terms: AgeLimits,
     now: Stamp,
 ) {
-    // A tenth more than the schedule: what is at work on it is not late.
+    // Allow 10% more than the schedule, so that a rotation in progress is not reported as late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for tenant in rotation_schedule::overdue(state, census, now, late) {
@@ -421,7 +423,7 @@ fn overdue(
     }
 }
 
-/// What of a look State does not know yet; none when it knows all.
+/// The differences between an evaluation and the alerts in State. `None` if there are none.
 pub fn delta(
     state: &State,
     evaluation: &AlertEvaluation,

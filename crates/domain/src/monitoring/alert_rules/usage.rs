@@ -19,7 +19,7 @@ const LONG_TRANSACTION_S: u64 = 30 * 60;
 
 /// Adds these alerts to an evaluation. Those of a member without a recent report stay as they are.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
-    // Many members may measure one store. It has one alert.
+    // Many members may measure the same store, which still gets only one alert.
     let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
     for group in state.groups.values() {
         for member in group.members.iter().filter(|m| m.facts.steps.contains(CAPABILITY)) {
@@ -50,7 +50,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
 }
 
 fn disks(evaluation: &mut AlertEvaluation, subject: &str, disks: &[&Disk]) {
-    // Of equally bad ones, the first is named.
+    // Among equally full disks, the first is named.
     let levels = disks.iter().rev().filter_map(|disk| Some((disk.level()?, *disk)));
     let Some((level, disk)) = levels.max_by_key(|(level, _)| *level) else {
         return unknown(evaluation, [Kind::DiskSpaceLow, Kind::DiskAlmostFull], subject);
@@ -119,7 +119,7 @@ fn quotas(evaluation: &mut AlertEvaluation, state: &State, group: &Group, report
     raise(evaluation, Kind::QuotaReached, subject, &reached);
 }
 
-/// The databases of a report whose tenants are on this group. A move's target has one before that.
+/// The databases in a report whose tenants are placed on this group. This excludes the copy on a move's target.
 fn hosted<'a>(
     state: &'a State,
     group: &'a Group,

@@ -18,19 +18,19 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::{AUDITED_MS, PROVED_MS, counts_for_ms};
 use crate::tenant::{Status, Tenant, credential, isolation, resolve};
 
-/// How good something is. A later one outweighs all before.
+/// The grade of a condition, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grade {
     Good,
-    /// Nobody has looked lately, or nobody can: no proof either way.
+    /// It was not checked recently, or cannot be checked.
     Unknown,
-    /// Somebody should look.
+    /// An operator should look into it.
     Warning,
-    /// It does not serve, or is not safe.
+    /// The tenant is not served, or is not safe.
     Bad,
 }
 
-/// One thing that is known.
+/// One aspect of a tenant's health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     pub name: &'static str,
@@ -38,62 +38,62 @@ pub struct Condition {
     pub message: String,
 }
 
-/// What an agent last measured of a tenant's database: the leader's memory, never in the log.
+/// An agent's last measurements of a tenant's database. They stay in the leader's memory, and never enter the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseMeasurements {
     /// When it was measured.
     pub at: Stamp,
-    /// When somebody last tried to come in; unset: not yet.
+    /// When the last login probe ran. `None`: not yet.
     pub tried: Option<Stamp>,
-    /// When the isolation audit last looked into it, and what that found is known; unset: not yet, or nobody says.
+    /// When the last isolation check of this database ran, if its result is known. `None`: not yet, or not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audited: Option<Stamp>,
-    /// When the primary's last integrity check of it began. Unset: never, or that check is overdue or has failed.
+    /// When the primary's last integrity check of it began. `None`: never, or that check is overdue or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity_checked: Option<Stamp>,
     /// Only for a tenant that has or had a quota, and only from cluster version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
-    /// How long coming in took.
+    /// How long the login probe took.
     pub tried_ms: Option<u64>,
     pub connections: u32,
-    /// Statements at work for over five seconds.
+    /// Statements that have been running for over five seconds.
     pub slow_statements: u32,
     pub oldest_transaction_s: u64,
-    /// Of a thousand blocks read, how many were in memory; unset: none was read yet.
+    /// The cache hit ratio, per thousand blocks. `None`: no block has been read yet.
     pub hits_permille: Option<u32>,
     pub deadlocks: u64,
-    /// Transactions since the oldest row was frozen; PostgreSQL stops at two thousand million.
+    /// The age of the oldest unfrozen transaction id. PostgreSQL refuses writes at about two billion.
     pub xid_age: u64,
     pub size_bytes: Option<u64>,
     pub live_rows: Option<u64>,
     pub dead_rows: Option<u64>,
 }
 
-/// How old something may be.
+/// The age limits that health checks apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgeLimits {
-    /// Of a credential; 0: for ever.
+    /// The maximum age of a credential. 0 means no limit.
     pub credential_ms: u64,
 }
 
-/// What was measured is known for so long.
+/// How long a measurement counts as recent.
 pub(crate) const MEASURED_MS: u64 = 60_000;
-/// Rows this old should have been frozen.
+/// The transaction id age at which rows should have been frozen.
 pub(crate) const XID_WARNING: u64 = 300_000_000;
-/// So near the end that somebody must act.
+/// The transaction id age at which wraparound is so near that an operator must act.
 pub(crate) const XID_BAD: u64 = 1_500_000_000;
 const TRANSACTION_WARNING_S: u64 = 3_600;
-/// Dead rows that are worth a word, when they are more than half of the living.
+/// The number of dead rows that causes a warning, if they also exceed half of the live rows.
 const DEAD_WARNING: u64 = 100_000;
 
-/// The worst of them.
+/// The worst grade among the conditions.
 pub fn worst(conditions: &[Condition]) -> Grade {
     conditions.iter().map(|c| c.grade).max().unwrap_or(Grade::Unknown)
 }
 
-/// Everything, in the order in which somebody would ask.
+/// All of a tenant's conditions, in the order in which an operator would check them.
 pub fn conditions(
     state: &State,
     tenant: &Tenant,
@@ -267,7 +267,7 @@ fn isolated(
     let Some(round) = group.and_then(|group| liveness.agents.get(&group.primary)?.audited) else {
         return tell(Grade::Unknown, "no isolation check has completed yet".to_owned());
     };
-    // A round looks at the whole instance, and into a few databases.
+    // Each round checks the whole instance, but connects to only a few of its databases.
     let Some(inside) = stats.and_then(|stats| stats.audited) else {
         let message = "no recent isolation check of its database";
         return tell(Grade::Unknown, message.to_owned());

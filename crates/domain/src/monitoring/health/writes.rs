@@ -22,7 +22,7 @@ pub struct Growth {
     pub is_blocked: bool,
 }
 
-/// A server that is down, commits that wait for standbys, or an offline move.
+/// What blocks a tenant's writes: a server that is down, commits that wait for standbys, or an offline move.
 pub(crate) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)> {
     let group = state.groups.get(&tenant.placement.group)?;
     let is_down = |name: &Name| {
@@ -59,7 +59,7 @@ fn has_frozen(operation: &Operation) -> bool {
     has_begun && state_of(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
-/// The oldest database stops the whole server, so a tenant's own age is not enough.
+/// Warns of wraparound on the tenant's server. The oldest database stops all, so the tenant's own age is not enough.
 pub(crate) fn wraparound(state: &State, tenant: &Tenant) -> Option<String> {
     let group = &tenant.placement.group;
     let alert = open_alert(state, Kind::TransactionIdsEnding, group)?;

@@ -10,9 +10,9 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// On a group's chart, tenants' events of one kind that are this close become one mark.
+/// On a group's chart, tenant events of the same kind are joined into one mark if they are this close in time.
 const JOIN_MS: u64 = 600_000;
-/// A migration's time may come from the database host's clock.
+/// The allowed clock skew. A migration's time may come from the database host's clock.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +81,8 @@ enum Change<'a> {
     RestoreUndone,
     /// It was restored on another group, because this one was lost.
     Recovered(&'a Name),
-    /// The database on this group was replaced: by a move if the tenant then was on another, or else by a restore
-    /// or its undo.
+    /// The database on this group was replaced. The cause was a move if the tenant ended up on another group, and
+    /// otherwise a restore or its undo.
     Left(&'a Name),
 }
 
@@ -129,8 +129,8 @@ fn event_of(operation: &Operation) -> Option<Event<'_>> {
     (operation.status == Status::Done).then_some(event)
 }
 
-/// A tenant's events, newest first. State keeps only the latest operations, so its restore points and kept databases
-/// stand in for the others.
+/// A tenant's events, newest first. State keeps only the latest operations, so older events are inferred from the
+/// tenant's restore points and kept databases.
 fn timeline<'a>(
     state: &'a State,
     tenant: &'a Tenant,
@@ -160,7 +160,7 @@ impl Event<'_> {
     }
 }
 
-/// Walks back in time from the group that the tenant is on.
+/// Assigns each event to a group, by walking back in time from the tenant's current group.
 fn place<'a>(slug: &str, mut group: &'a Name, mut events: Vec<Event<'a>>) -> Vec<Placed<'a>> {
     events.sort_by_key(|event| event.ended);
     let mut placed = Vec::new();

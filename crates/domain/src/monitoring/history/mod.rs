@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::group::usage::Load;
 use crate::ids::Stamp;
 
-/// What an agent lists with its steps if it keeps a history.
+/// The capability that an agent reports if it keeps a history.
 pub const CAPABILITY: &str = "load_history";
 pub const INTERVAL_MS: u64 = 300_000;
 /// 24 hours.
@@ -44,14 +44,14 @@ pub struct Figure {
     pub peak: f32,
 }
 
-/// The samples of one interval. Agents store it by position, so a change needs a new format of their files.
+/// The samples of one interval. Agents store its fields by position, so any change needs a new file format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     /// The time of the first sample.
     pub first: Stamp,
     /// The time of the last sample.
     pub last: Stamp,
-    /// Known only to the agent that took them.
+    /// The number of samples. Only the agent that took them knows it.
     pub samples: u16,
     /// Whether a primary took any of the samples.
     pub has_primary: bool,
@@ -59,7 +59,7 @@ pub struct Point {
     pub transactions: Figure,
     pub connections: Figure,
     pub lock_waits: Figure,
-    /// The largest.
+    /// The largest size during the interval.
     pub size_bytes: Option<u64>,
     /// The longest lag of a streaming standby.
     pub lag_seconds: Option<f32>,
@@ -103,7 +103,8 @@ pub fn merge(points: impl IntoIterator<Item = Point>, window: &Range<Stamp>) -> 
     intervals.values().filter_map(|points| together(points)).collect()
 }
 
-/// `None` without a primary's samples: a standby's alone would show a busy tenant as idle.
+/// Combines the members' points for one interval.
+/// `None` without a primary's samples, since a standby's alone would show a busy tenant as idle.
 fn together(points: &[Point]) -> Option<Point> {
     let primaries = || points.iter().filter(|point| point.has_primary);
     primaries().next()?;
@@ -114,10 +115,10 @@ fn together(points: &[Point]) -> Option<Point> {
         ..Point::default()
     };
     let figure = |of: fn(&Point) -> Figure| {
-        // Each member counts for the time that it sampled, so a load that went from one to another counts once.
+        // Weight each member by the time that it sampled, so that load which moved between members counts once.
         let total: f32 = points.iter().map(|point| of(point).mean * point.length_ms()).sum();
         let mean = total / span.length_ms();
-        // The members' peaks may be minutes apart, so their sum may never have happened.
+        // Take the highest peak, not the sum: the members' peaks may be minutes apart.
         let peak = points.iter().map(|point| of(point).peak).fold(mean, f32::max);
         Figure { mean, peak }
     };

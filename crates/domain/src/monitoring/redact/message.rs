@@ -11,7 +11,8 @@ const DATA_EXCEPTION: &str = "22";
 const SIZED_TYPES: [&str; 4] = ["varying(", "character(", "bit(", "numeric("];
 
 impl Allowlist {
-    /// An error's message, DETAIL or HINT, on one line. `code` is its SQLSTATE, or empty if that is not known.
+    /// Redacts an error's message, DETAIL or HINT, and puts it on one line.
+    /// `code` is its SQLSTATE, or empty if unknown.
     pub fn message(&self, code: &str, text: &str) -> String {
         let (mut shown, mut rest) = (String::new(), text);
         let mut is_after_colon = false;
@@ -33,7 +34,8 @@ impl Allowlist {
             };
             if !is_safe {
                 shown.push_str(WITHHELD);
-                // A value may hold quotes itself, so the wording is sure to resume only after the last one.
+                // A value may contain quotes itself, so PostgreSQL's own text is sure to resume only after the last
+                // quote.
                 match rest.rfind('"').filter(|last| first == '"' && *last > 0 && !is_value) {
                     Some(last) => rest = &rest[last + 1..],
                     None => break,
@@ -54,7 +56,7 @@ impl Allowlist {
         shown
     }
 
-    /// A message that a function raised. Its wording is known only as far as a string in `source` begins with it.
+    /// Redacts a message that a function raised. Only a prefix that also starts a string literal in `source` is shown.
     pub fn raised(text: &str, source: &str) -> String {
         let is_constant = |text: &str| source.contains(&format!("'{}", text.replace('\'', "''")));
         let word_ends = text.match_indices(' ').map(|(at, _)| at + 1).take(64);
@@ -68,7 +70,7 @@ impl Allowlist {
         shown.replace(|c| !is_printable(c), " ")
     }
 
-    /// A name, a qualified name, or a type's name of several words.
+    /// Whether quoted text is a known name, a qualified name, or a type name of several words.
     fn allows_quoted(&self, token: &str) -> bool {
         let is_name = |name: &str| !name.is_empty() && self.allows(name, Place::Quoted);
         let inside = token[1..].strip_suffix('"');
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wording_and_known_names_stay_and_nothing_else() {
+    fn only_postgres_wording_and_known_names_are_kept() {
         let mut known = Allowlist::default();
         known.add_names(["ward", "Shift", "v", "public", "my table", "tsquery"]);
         for (code, text, expected) in [

@@ -1,6 +1,6 @@
 //! Decides which text of a statement, or of a message from PostgreSQL, may leave the database's host.
 //!
-//! It is an allowlist. Anything else may be a value from a row, whatever form it has.
+//! It works as an allowlist: any other text may be a value from a row, whatever it looks like.
 
 mod message;
 
@@ -19,7 +19,7 @@ fn words(list: &str) -> BTreeSet<&str> {
     list.split_ascii_whitespace().collect()
 }
 
-/// The names that are known to be no data: those in a catalog, and the words of migration files.
+/// The names that are known not to be row data: those in a catalog, and the words of migration files.
 #[derive(Clone, Debug, Default)]
 pub struct Allowlist {
     names: BTreeSet<String>,
@@ -52,10 +52,10 @@ impl Allowlist {
         self.add_names(marks);
     }
 
-    /// Adds a name that PostgreSQL made of known ones for a constraint or an index, such as `ward_name_key`.
+    /// Adds a constraint or index name that PostgreSQL generated from known names, such as `ward_name_key`.
     pub fn add_generated(&mut self, name: &str) {
         let parts: Vec<&str> = name.trim_end_matches(|c: char| c.is_ascii_digit()).split('_').collect();
-        // The counts of parts from the start that are known names.
+        // The lengths, in parts, of the prefixes that consist only of known names.
         let mut ends = vec![0];
         for end in 1..=parts.len() {
             let is_known = |start: &usize| {
@@ -83,7 +83,7 @@ impl Allowlist {
         }
     }
 
-    /// The one decision, for statements and for messages.
+    /// Whether a word may be shown. Statements and messages both use this.
     fn allows(&self, word: &str, place: Place) -> bool {
         if self.names.contains(word) {
             return true;
@@ -107,7 +107,7 @@ fn is_in_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii()
 }
 
-/// Not what could move a terminal's cursor or reorder its text.
+/// False for characters that could move a terminal's cursor or reorder its text.
 fn is_printable(c: char) -> bool {
     !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -9,18 +9,18 @@ use crate::relocation::move_tenant::Move;
 use crate::schema;
 use crate::values::Name;
 
-/// An agent's list of extensions is cut at this length, so a list that long proves nothing.
+/// An agent's list of extensions is truncated at this length, so such a list may be incomplete.
 const EXTENSIONS_MAX: usize = 200;
 
-/// The default refuses nothing.
+/// What a target cannot load. The default value refuses nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     pub refuses_large_objects: bool,
-    /// Those that the target has and allows. Empty: not known.
+    /// The extensions that the target has and allows. Empty: not known.
     pub extensions: Vec<String>,
 }
 
-/// Of a move or its plan. One that accepts differences goes on without what cannot be loaded.
+/// The limits for a move or its plan. A move that accepts differences has none, and skips what cannot be loaded.
 pub fn limits(state: &State, operation: &Operation) -> Limits {
     let to = match operation.task.as_deref() {
         Some(Task::Move(task)) if !task.accept_differences => &task.to,
@@ -36,8 +36,8 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
     }
 }
 
-/// Whether an offline move begins with `plan_move`: its source lets any tenant create large objects, and its target
-/// would refuse them after writes have been stopped for the whole dump.
+/// Whether an offline move must begin with `plan_move`. It must if the source allows large objects and the target does
+/// not; otherwise the load would fail only after writes had been stopped for the whole dump.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
@@ -48,7 +48,7 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
         && members.all(|member| supports(member, Goal::PlanMove))
 }
 
-/// A group that cannot offer large objects to a channel cannot forbid them either.
+/// Whether the target forbids this tenant's large objects. A group that lacks the feature cannot forbid them.
 fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
     let is_allowed =
         state.tenant(tenant).is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));

@@ -8,7 +8,7 @@
 //!                     switch_group: the pause ends, and there is no way back ◄───────┘
 //! source:               └─► unpublish_changes ─► take_backup ─► as after an offline move
 //! ```
-//! Undo passes the source's steps before it needs the target, so a dead target keeps no source closed.
+//! An undo reverses the source's steps before it needs the target, so a dead target cannot keep the source closed.
 
 pub mod loadable;
 pub(crate) mod other_operations;
@@ -54,7 +54,7 @@ pub enum SwitchMode {
     Now,
 }
 
-/// What a move has besides the state of an offline one. A move that became offline keeps it, for its plan.
+/// The state that an online move has in addition to an offline one. A move that became offline keeps it for its plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Online {
@@ -64,7 +64,7 @@ pub struct Online {
     pub offline_pause_ms: Option<u64>,
     /// The backup that the copy is loaded from. It lacks the later changes, so a move back must not use it.
     pub first: Option<Take>,
-    /// Of the temporary login's password. Empty once the target has it.
+    /// The SCRAM verifier of the temporary login's password. Empty once the target has it.
     pub verifier: String,
     /// The position in the source's WAL that `first` is from.
     pub start_lsn: u64,
@@ -130,7 +130,7 @@ impl Online {
     }
 }
 
-/// Of a move with options, a move's plan, or an import that follows.
+/// The online state of a move with options, of a move's plan, or of an import that follows its source.
 pub fn of(operation: &Operation) -> Option<&Online> {
     match operation.task.as_deref()? {
         Task::Move(task) => task.online.as_deref(),

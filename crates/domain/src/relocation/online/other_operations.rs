@@ -6,8 +6,8 @@ use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Priority,
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// Whether a move leaves its tenant's database to the operations that [`runs_beside`] names: while it follows, after its
-/// switch, and while its undo waits only for the target.
+/// Whether a move lets the operations in [`runs_beside`] use its tenant's database. It does while it follows changes,
+/// after its switch, and while its undo waits only for the target.
 pub(crate) fn shares_database(operation: &Operation) -> bool {
     let has = |goal, state| operation.step(goal).is_some_and(|step| step.state == state);
     operation.is_online_move()
@@ -16,13 +16,13 @@ pub(crate) fn shares_database(operation: &Operation) -> bool {
             || has(Goal::PublishChanges, StepState::Undone))
 }
 
-/// A drill's side database would keep the source's roles from being dropped, and a drift check would see the move's
-/// replica identities.
+/// Whether this kind may run during an online move. A drill may not, because its side database would keep the source's
+/// roles from being dropped. A drift check may not, because it would see the move's replica identities.
 pub(crate) fn runs_beside(kind: Kind) -> bool {
     matches!(kind, Kind::Backup | Kind::Verify | Kind::Expire | Kind::Export)
 }
 
-/// Whether a tenant's move lets it be suspended and resumed. Its login probes on the target must be over.
+/// Whether a moving tenant may be suspended and resumed. It may once the move's login probes on the target are over.
 pub(crate) fn allows_suspension(state: &State, tenant: &TenantId) -> bool {
     let publish = state.holder(tenant).and_then(|o| o.step(Goal::PublishChanges));
     publish.is_some_and(|step| step.state != StepState::Waiting)
@@ -58,19 +58,21 @@ pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     }
 }
 
-/// A switch waits for an operation that a person has asked for. A scheduled one gives way.
+/// Why the switch must wait for another operation.
+/// It waits for one that a person requested, and preempts a scheduled one.
 pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<String> {
     let other = beside(state, &operation.tenant).find(|other| other.priority != Priority::Background)?;
     Some(format!("operation {}, which is using the tenant's database", other.id))
 }
 
-/// Call when an operation has been stored, with what it was before.
+/// Call after an operation has been stored. `before` is its previous value.
 pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
     let Some(after) = state.operations.get(&before.id).cloned() else {
         return;
     };
     if switch::is_holding(before) != switch::is_holding(&after) {
-        // Watches and caches notice a new resolution by its tenant's revision. The tenant is there: the move holds it.
+        // Bump the tenant's revision, so that watches and caches see the new resolution.
+        // The move holds the tenant, so it exists.
         let _ = state.edit_tenant(&before.tenant, at, |_| Ok(()));
     }
     if before.is_running(Goal::FollowChanges) && !after.is_running(Goal::FollowChanges) {
@@ -78,7 +80,7 @@ pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
             .filter(|other| other.priority == Priority::Background && other.status == Status::Running);
         let scheduled: Vec<OperationId> = scheduled.map(|other| other.id.clone()).collect();
         for other in scheduled {
-            // It is there, and nothing keeps these kinds from being undone.
+            // This cannot fail: the operation exists, and these kinds can always be undone.
             let _ = operation::preempt(state, at, &other, &before.id);
         }
     }

@@ -16,11 +16,11 @@ use crate::relocation::move_tenant;
 use crate::stream::cdc::readiness;
 use crate::values::Name;
 
-/// The reason of a move whose expected pause is beyond its limit.
+/// The failure code of a move whose expected pause exceeds its limit.
 pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
-/// The reason of a move that was to be online only, or to wait for a manual switch, and cannot be online.
+/// The failure code of a move that cannot be online, but was requested as online-only or with a manual switch.
 pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
-/// For the steps of an offline move whose duration does not depend on the size.
+/// The time taken by the steps of an offline move that do not depend on the database's size.
 const FIXED_PAUSE_MS: u64 = 5_000;
 /// A cautious rate for dumping, loading and comparing, if no drill has measured one.
 const BYTES_PER_MS: u64 = 10_000;
@@ -37,7 +37,7 @@ pub struct Plan {
     pub database_bytes: u64,
     /// The size of what is copied during the pause.
     pub pause_bytes: u64,
-    /// Of an online move.
+    /// The expected pause if the move is online.
     pub expected_pause_ms: u64,
     pub notes: Vec<String>,
 }
@@ -49,7 +49,7 @@ pub struct PlanMove {
     pub from: Name,
     pub to: Name,
     pub online: Box<Online>,
-    /// As in the move.
+    /// The move's option of the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -173,7 +173,7 @@ impl Online {
         Ok(())
     }
 
-    /// A pause of unknown length is not within any limit.
+    /// Why the options rule this move out, if they do. A pause of unknown length exceeds every limit.
     pub(crate) fn objection(&self) -> Option<Objection> {
         let obstacles = self.plan.as_ref().map(|plan| plan.obstacles.join("; "));
         let because = match obstacles.filter(|text| !text.is_empty()) {
@@ -238,7 +238,7 @@ impl Workflow for PlanMove {
         self.online.planned(state, &operation.tenant, (&self.from, &self.to), result)
     }
 
-    /// It fails where the move would.
+    /// The plan fails wherever the move itself would.
     fn next(&self, _state: &State, _operation: &Operation) -> Next {
         self.online.objection().map_or(Next::Advance, Next::from)
     }

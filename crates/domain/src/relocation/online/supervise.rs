@@ -9,20 +9,20 @@ use crate::machine::operation::{Goal, Operation};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// A hold ends when its agent has not renewed it for so long.
+/// A hold ends when its agent has not renewed it for this long.
 pub const HOLD_MS: u64 = 10_000;
-/// A move is given up when `finish_copy` shows no progress for so long.
+/// A move fails when `finish_copy` shows no progress for this long.
 pub const FINISH_MS: u64 = 15_000;
-/// Attempts at `follow_changes` that fail soon, one after the other. They take about two minutes.
+/// The most consecutive attempts at `follow_changes` that may fail quickly. They take about two minutes.
 const FOLLOW_ATTEMPTS_MAX: u32 = 20;
-/// An attempt that lasted so long has worked, and earlier failures no longer count.
+/// An attempt that lasted this long counts as having worked, which resets the count of failures.
 const WORKED_MS: u64 = 60_000;
-/// At this count, the pause between attempts is at its longest.
+/// The number of attempts at which the backoff reaches its maximum.
 const SLOWEST_TRIES: u32 = 6;
 
 /// Whether a move's pause must end: its hold was not renewed, or its target makes no progress.
 pub(crate) fn is_overdue(state: &State, operation: &Operation, liveness: &AgentLiveness, now: Stamp) -> bool {
-    // The agent itself gives up on an attempt that it lists and that makes no progress.
+    // An attempt that reports progress is timed out by the agent itself.
     let is_at_work = || {
         let group = operation.group(state);
         liveness.progress_of(operation).is_some()
@@ -36,7 +36,7 @@ fn is_hold_overdue(operation: &Operation, now: Stamp) -> bool {
     renewed.is_some_and(|renewed| now.millis_since(renewed) >= HOLD_MS)
 }
 
-/// Whether `finish_copy` has had its time, so that it gets no further attempt.
+/// Whether `finish_copy` has timed out, so that it gets no further attempt.
 pub(crate) fn is_finish_late(operation: &Operation, now: Stamp) -> bool {
     switch::finishing(operation).is_some_and(|closed| now.millis_since(closed.at) >= FINISH_MS)
 }
@@ -51,8 +51,8 @@ pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
     is_overdue
 }
 
-/// After a failed attempt: how many the step may have, if that is not the usual number. Failures of `follow_changes` do
-/// not count while the target is down; the limit on the slot's WAL ends such a move.
+/// Counts a failed attempt, and returns the step's attempt limit if it is not the usual one. Failures of
+/// `follow_changes` do not count while the target is down; the limit on the slot's WAL ends such a move.
 pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation) -> Option<u32> {
     if is_finish_late(operation, at) {
         return Some(0);
@@ -72,7 +72,7 @@ pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation)
     Some(FOLLOW_ATTEMPTS_MAX)
 }
 
-/// By source group, the moves that do not get closer to their switch at this moment.
+/// The moves that are currently making no progress towards their switch, by source group.
 pub(crate) fn stalled<'a>(
     state: &'a State,
     liveness: &AgentLiveness,

@@ -1,6 +1,6 @@
 //! Decides when a tenant may switch to its copy, and holds its clients during the pause.
 //!
-//! A hold only spares clients errors. What keeps a second writer out is that the agent closes the source.
+//! A hold only saves clients from errors. Writes to the source are prevented by the agent, which closes it.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,11 +14,11 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::other_operations;
 use crate::values::Name;
 
-/// The reason of a move whose source changed its primary after it was closed. Agents use it for other gaps.
+/// The failure code of a move whose source changed its primary after it was closed. Agents also use it for other gaps.
 pub const MOVE_GAP: &str = "MOVE_GAP";
-/// The reason of a move whose target did not take over during the pause.
+/// The failure code of a move whose target did not take over during the pause.
 pub const SWITCH_FAILED: &str = "SWITCH_FAILED";
-/// A hold that is older is renewed in the log, so that any leader can tell whether its agent is silent.
+/// How often a hold is renewed in the log, so that any leader can tell whether its agent is silent.
 const RENEW_MS: u64 = 3_000;
 
 /// An attempt at `follow_changes` has asked clients to hold new transactions.
@@ -29,11 +29,13 @@ pub struct Hold {
     pub since: Stamp,
     /// `None`: the agent was silent for too long, and clients are not held.
     pub renewed: Option<Stamp>,
-    /// At `since`. A standby that is promoted later may have a copy that an earlier attempt had marked as complete.
+    /// The target's epoch at `since`.
+    /// A standby that is promoted later may have a stale copy that an earlier attempt marked as complete.
     pub target_epoch: Epoch,
 }
 
-/// When `follow_changes` was done, the source's epoch then, and the target's when the pause began.
+/// Records that `follow_changes` is done:
+/// the time, the source's epoch then, and the target's epoch when the pause began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Closed {
@@ -47,7 +49,7 @@ pub struct Closed {
 #[serde(deny_unknown_fields)]
 pub struct Request {
     pub tenant: TenantId,
-    /// Ends the transactions that the switch would be called off for.
+    /// Terminate the open transactions that would otherwise make the switch give up.
     pub force: bool,
 }
 
@@ -130,7 +132,7 @@ pub(crate) fn set_hold(state: &mut State, at: Stamp, order: &SetHold) -> Result<
     Ok(operation::store(state, at, operation))
 }
 
-/// The hold of the open attempt at `follow_changes`. That of an earlier attempt has ended with it.
+/// The hold of the open attempt at `follow_changes`. An earlier attempt's hold ended with that attempt.
 pub(crate) fn hold_of(operation: &Operation) -> Option<Hold> {
     let hold = super::of(operation)?.hold?;
     let (step, _) = operation.open_step()?;
@@ -169,7 +171,7 @@ pub fn waits_for(state: &State, operation: &Operation, now: Stamp) -> Option<Str
         .or_else(|| other_operations::delays_switch(state, operation))
 }
 
-/// What the switch mode waits for. The window is that of the group that the tenant is on.
+/// What the switch mode waits for. The maintenance window is that of the tenant's current group.
 pub(super) fn waits_for_operator(state: &State, operation: &Operation, now: Stamp) -> Option<String> {
     let online = super::of(operation).filter(|online| !online.is_switch_requested)?;
     match online.options.switch_mode {
@@ -196,8 +198,8 @@ pub(super) fn is_up(state: &State, name: &Name) -> bool {
             .is_some_and(|member| member.status == MemberStatus::Ready && !state.is_silent(&member.name))
 }
 
-/// The last check before the switch. Another primary of the source may never have been closed, and another of the
-/// target may lack the last changes.
+/// The last check before the switch: neither group may have changed its primary. A new primary of the source may never
+/// have been closed, and a new primary of the target may lack the last changes.
 pub(crate) fn confirm(state: &State, closed: Closed, from: &Name, to: &Name) -> Next {
     let is_same = state.group(from).is_ok_and(|group| group.epoch == closed.source_epoch);
     if !is_same || !state.has_primary(from) {

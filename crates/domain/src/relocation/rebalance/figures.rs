@@ -1,4 +1,4 @@
-//! Gathers the figures of a group and its tenants for a rebalance, or says why the group takes no part.
+//! Gathers the figures of a group and its tenants for a rebalance, or explains why the group is left out.
 
 use super::search::{self, Usage};
 use crate::group::Group;
@@ -13,9 +13,9 @@ use crate::relocation::evacuation;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Load that was watched for a shorter time is no reason for a move.
+/// How long load must have been measured before it can justify a move.
 pub const SETTLED_MS: u64 = 60_000;
-/// A load also writes WAL and temporary files, so a target needs this many times a database's size.
+/// Loading a database also writes WAL and temporary files, so a target needs this many times the database's size.
 const SPACE_FACTOR: u64 = 2;
 
 /// What the leader has measured.
@@ -31,11 +31,11 @@ pub(super) struct Figures<'a> {
     pub group: &'a Group,
     pub limits: search::Group<'a>,
     pub window_ms: u64,
-    /// By slug. A tenant that is being moved counts on its target.
+    /// Sorted by slug. A tenant that is being moved counts on its target.
     pub tenants: Vec<(&'a Tenant, Usage)>,
 }
 
-/// The error says why the group is neither a source nor a target.
+/// A group's figures. The error explains why the group is neither a source nor a target.
 pub(super) fn of<'a>(
     state: &'a State,
     group: &'a Group,

@@ -24,9 +24,9 @@ pub struct Request {
     pub region: Option<Name>,
     /// These tenants stay where they are.
     pub excluded: BTreeSet<TenantId>,
-    /// These stay too. The value says what is wrong.
+    /// Unhealthy tenants, which also stay, each with what is wrong.
     pub unhealthy: BTreeMap<TenantId, String>,
-    /// These are chosen first, so that a plan keeps the moves whose approval was asked for while load drifts.
+    /// These are chosen first, so that moves awaiting approval stay in the plan while load drifts.
     pub preferred: BTreeSet<TenantId>,
     pub limits: Limits,
 }
@@ -35,11 +35,11 @@ pub struct Request {
 #[derive(Debug, Default)]
 pub struct Plan<'a> {
     pub moves: Vec<Move<'a>>,
-    /// By name. The error says why a group is neither a source nor a target.
+    /// Sorted by name. The error explains why a group is neither a source nor a target.
     pub groups: Vec<(&'a Group, Result<Balance, String>)>,
-    /// Each difference that the moves leave, and why, in a sentence.
+    /// One sentence for each imbalance that remains after the moves, with the cause.
     pub uneven: Vec<String>,
-    /// By slug: tenants whose move would help, but that are unhealthy or whose last move has failed, and why.
+    /// The tenants whose move would help but that must stay, by slug, with the reason: bad health or a failed move.
     pub staying: BTreeMap<String, String>,
     /// More moves would help than the request allows.
     pub is_limited: bool,
@@ -51,7 +51,7 @@ pub struct Move<'a> {
     pub tenant: &'a Tenant,
     pub to: &'a Name,
     pub usage: Usage,
-    /// A sentence, with the figures as the earlier moves leave them.
+    /// One sentence. Its figures assume that the earlier moves have been made.
     pub reason: String,
 }
 
@@ -60,7 +60,7 @@ pub struct Move<'a> {
 pub struct Balance {
     pub before: Totals,
     pub after: Totals,
-    /// Of its smallest data disk. `None`: its agents measure none.
+    /// The size of its smallest data disk. `None`: its agents measure none.
     pub disk_bytes: Option<u64>,
     /// The time that its load is averaged over.
     pub window_ms: u64,
@@ -74,7 +74,7 @@ pub struct Totals {
 }
 
 impl Request {
-    /// The groups that it is about.
+    /// The groups that take part.
     pub fn groups<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Group> {
         let all = state.groups.values();
         all.filter(|group| self.region.as_ref().is_none_or(|region| group.region == *region))
@@ -197,7 +197,7 @@ fn comparison(high: &(&Group, Balance), low: &(&Group, Balance), measure: Measur
     format!("{} and {}", describe(high), describe(low))
 }
 
-/// 100 % is one statement that runs all the time.
+/// Formats load as a percentage, where 100% is one statement that runs all the time.
 fn percent(load_ms: u64) -> String {
     format!("{:.0} %", load_ms as f64 / 10.0)
 }

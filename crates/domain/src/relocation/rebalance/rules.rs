@@ -1,4 +1,4 @@
-//! Decides where a rebalance may take a tenant: where a move may, and only if the tenant loses nothing by it.
+//! Decides where a rebalance may take a tenant: only where a move is allowed and the tenant loses nothing by it.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ pub(super) struct Rules<'a> {
     state: &'a State,
     request: &'a Request,
     failed_moves: BTreeMap<&'a TenantId, &'a Operation>,
-    /// As in the plan.
+    /// The tenants that must stay, by slug, with the reason. This is copied to the plan.
     pub staying: BTreeMap<String, String>,
-    /// By source and target. The answer is the same for every tenant.
+    /// The cached obstacle for each source and target. It is the same for every tenant.
     routes: BTreeMap<(&'a Name, &'a Name), Option<String>>,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The error says why the tenant may not move.
+    /// Checks that a tenant may move. The error explains why not.
     pub fn check(&mut self, tenant: &Tenant, from: &'a Group, to: &'a Group) -> Result<(), String> {
         if tenant.placement.group != from.name {
             return Err("a move to it has not finished".to_owned());
@@ -106,7 +106,7 @@ fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
 fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let (source, target) = (&from.name, &to.name);
     let has_standby = |group: &Group| group.servers(state).count() > 1;
-    // A move to a newer version cannot be moved back, so it is for an upgrade to make.
+    // A move to a newer version cannot be reversed, so it is left to an upgrade.
     if from.major_version() != to.major_version() {
         return Some(format!("groups {source} and {target} run different major versions of PostgreSQL"));
     }

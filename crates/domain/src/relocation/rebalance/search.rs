@@ -1,4 +1,5 @@
-//! Searches for few moves that even out groups. It knows only figures; the caller decides where a tenant may go.
+//! Searches for a small set of moves that evens out groups. It knows only figures;
+//! the caller decides where a tenant may go.
 //!
 //! Each step takes the two groups that differ most, and moves the tenant that most lowers the sum of the squares of all
 //! groups' size and load. That sum only falls, so the search ends. Then every move that has become needless is dropped.
@@ -12,7 +13,7 @@ use crate::values::Name;
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
-/// Bounds the steps that only redirect a tenant that moves already.
+/// The most search steps per allowed move. It bounds the steps that only change the target of an already planned move.
 const STEPS_PER_MOVE: usize = 10;
 
 /// What is evened out.
@@ -35,7 +36,7 @@ pub struct Usage {
 /// When groups count as even, and how long a plan may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Two groups are even while their difference is at most this part of the higher figure.
+    /// Two groups are even while their difference is at most this percentage of the higher figure.
     pub tolerance_percent: u32,
     /// A smaller difference in size is never worth a move.
     pub min_size_gap_bytes: u64,
@@ -62,7 +63,7 @@ pub struct Tenant<'a> {
     pub group: usize,
     pub regions: &'a [Name],
     pub usage: Usage,
-    /// If its move helps, it is chosen before those that help more.
+    /// If moving it helps at all, it is chosen even before tenants whose move would help more.
     pub is_preferred: bool,
 }
 
@@ -181,7 +182,8 @@ struct Search<'a> {
     /// By measure: a typical group's figure, which makes size and load comparable.
     scales: [f64; 2],
     clock: u32,
-    /// By source, target and measure: the clock when no move was found. That holds until one of the two groups changes.
+    /// By source, target and measure: the value of `clock` when a search found no move.
+    /// It is valid until either group changes.
     exhausted: Vec<[u32; 2]>,
 }
 
@@ -202,7 +204,8 @@ impl<'a> Search<'a> {
             group.usage = group.usage.plus(tenant.usage);
             total = total.plus(tenant.usage);
         }
-        // The lower bound keeps the noise of an idle fleet's load from outweighing its sizes, and the reverse.
+        // The lower bound keeps tiny differences in one measure, such as an idle fleet's load, from outweighing the
+        // other.
         let scale = |measure| {
             let mean = total.of(measure) / groups.len().max(1) as f64;
             mean.max(limits.min_gap(measure) / limits.tolerance()).max(1.0)
@@ -226,7 +229,7 @@ impl<'a> Search<'a> {
         best.map(|(_, step)| step)
     }
 
-    /// The best move from the highest group that has one, to the lowest group that it can reach, with its gain.
+    /// The best move and its gain: from the highest group that has a move, to the lowest group that it can reach.
     fn next_move_for(&mut self, measure: Measure) -> Option<(f64, Move)> {
         let order = self.lowest_first(measure);
         for &from in order.iter().rev() {
@@ -248,8 +251,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// There is none unless the tenants that may go could together narrow the gap by the tolerance. Otherwise a group
-    /// with one huge tenant would lose all its small ones, for almost nothing.
+    /// The best move between two groups. There is none unless the movable tenants together could narrow the gap by the
+    /// tolerance. Otherwise a group with one huge tenant would lose all its small ones, for almost no gain.
     fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
         let mut missing = self.tolerated(from, evens);
         let mut best: Option<(f64, Move)> = None;
@@ -286,7 +289,7 @@ impl<'a> Search<'a> {
                 amount * (2.0 * gaps[at] - amount * per_unit[at]) / self.scales[at].powi(2)
             });
             let gain = gains[0] + gains[1];
-            // A move that only turns the gap around would be moved back after the slightest change.
+            // A move that only reverses the gap would be undone after the slightest change.
             let helps = narrows > 0.0 && (left >= 0.0 || narrows >= tolerated);
             (helps && gain > MIN_GAIN).then_some((index, narrows, gain))
         });

@@ -34,7 +34,7 @@ const GOALS: [Goal; 10] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Build {
-    /// Without regions, it goes to a region that has capacity, and first to those of the channel's tenants.
+    /// If it names no regions, the template goes to one with capacity, preferably one that has tenants of the channel.
     pub create: Create,
     pub template: Template,
 }
@@ -45,7 +45,7 @@ pub struct Build {
 pub struct Template {
     /// The new version's name.
     pub version: String,
-    /// The agent creates those that need a superuser before the command runs.
+    /// The extensions to install. The agent creates those that need a superuser before the command runs.
     pub extensions: Vec<String>,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
     task::start(state, at, actor, new)
 }
 
-/// The home region, then all others: a standby may be anywhere.
+/// The template's allowed regions: its home region, then all others, because a standby may be anywhere.
 pub(super) fn regions(state: &State, create: &Create, channel: &Name) -> Result<Vec<Name>, Refusal> {
     let anywhere = Create { regions: state.regions.keys().cloned().collect(), ..create.clone() };
     let all = &anywhere.regions;
@@ -98,12 +98,12 @@ impl Workflow for Template {
         Ok(())
     }
 
-    /// Undoing the HBA rules ends every login.
+    /// These steps need no undo of their own, because removing the HBA rules ends every login.
     fn skips_undo(&self, goal: Goal) -> bool {
         matches!(goal, Goal::RunCommand | Goal::CloseDoors)
     }
 
-    /// A first version that was never added leaves no channel behind.
+    /// Removes the channel if its first version was never added.
     fn ended(&self, state: &mut State, _at: Stamp, operation: &Operation) {
         let is_used = |name: &Name| {
             let mut others = state.tenants.values().filter(|t| t.id != operation.tenant);

@@ -1,7 +1,7 @@
 //! Moves a tenant to another channel that has every migration which the tenant has applied.
 //!
-//! The channels may number those migrations differently. A migration that runs no version's file follows, in which the
-//! agent renumbers the database's ledger.
+//! The two channels may number those migrations differently. So the change is followed by a migration that runs no
+//! version's file, and in which the agent renumbers the database's ledger.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,11 +135,11 @@ fn check_settings(old: &Channel, new: &Channel) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the number that an applied version has in `new`, which then accepts every text that the version has had.
+/// Returns an applied version's number in `new`, and makes `new` accept every text that the version has had.
 fn carry_over(old: &Channel, number: u32, version: &Migration, new: &mut Channel) -> Result<u32, String> {
     let name = &version.name;
     let by_name = new.versions.iter().position(|other| other.name == *name);
-    // A dump's file has no name that matters.
+    // A dump's file name is arbitrary, so it is matched by position.
     let by_place = (old.layout == schema::DUMP_LAYOUT).then_some(number as usize - 1);
     let Some(index) = by_name.or(by_place).filter(|index| *index < new.versions.len()) else {
         return Err(format!(

@@ -13,7 +13,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// Differences that are kept of one tenant.
+/// The most differences that are kept for one tenant.
 pub const DIFFERENCES_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 300;
 
@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 300;
 #[serde(deny_unknown_fields)]
 pub struct Checked {
     pub version: u32,
-    /// The first of them.
+    /// The first differences, up to [`DIFFERENCES_MAX`].
     pub differences: Vec<String>,
     pub count: u32,
 }
@@ -32,9 +32,9 @@ pub struct Checked {
 #[serde(deny_unknown_fields)]
 pub struct LastCheck {
     pub at: Stamp,
-    /// Of the last check that succeeded.
+    /// The result of the last check that succeeded.
     pub found: Checked,
-    /// Empty unless it failed.
+    /// Why the last check failed. Empty if it succeeded.
     pub error: String,
 }
 
@@ -50,7 +50,7 @@ impl LastCheck {
 pub enum Request {
     Channel(Name),
     Tenant(TenantId),
-    /// Those whose daily check is due.
+    /// The tenants whose daily check is due.
     Scheduled(Vec<TenantId>),
 }
 

@@ -26,14 +26,14 @@ const PATH_BYTES_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LockLimits {
-    /// In one try.
+    /// The lock timeout of one attempt.
     pub timeout_ms: u64,
-    /// In all tries of one transaction.
+    /// The total time for all attempts at one transaction.
     pub retry_for_ms: u64,
 }
 
 impl Default for LockLimits {
-    /// Below PostgreSQL's `deadlock_timeout`, so that in a deadlock the migration gives way and not the tenant.
+    /// The timeout is below PostgreSQL's `deadlock_timeout`, so that in a deadlock the migration fails, not the tenant.
     fn default() -> LockLimits {
         LockLimits { timeout_ms: 500, retry_for_ms: 600_000 }
     }
@@ -53,7 +53,7 @@ pub enum Repair {
 pub struct Request {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// A number or name. Empty: where `repair` leads, or else the version that the tenant should have.
+    /// A number or name. Empty: the version that `repair` results in, or else the one that the tenant should have.
     pub version: String,
     pub locks: LockLimits,
     pub repair: Option<Repair>,
@@ -97,7 +97,7 @@ pub struct Migrate {
     pub is_complete: bool,
 }
 
-/// Where the database is after one attempt.
+/// The state of the database after one attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Changed {
@@ -217,13 +217,13 @@ impl Workflow for Migrate {
         result: Option<StepResult>,
     ) -> Result<(), Refusal> {
         let Some(StepResult::SchemaChanged(changed)) = result else {
-            // An undo that could not look into the database leaves the last report standing.
+            // If an undo could not read the database, the last report stays valid.
             return if operation.status == Status::Undoing { Ok(()) } else { Err(task::missing_result()) };
         };
         let id = &operation.tenant;
         let before = state.tenant(id)?.schema.applied;
         let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
-        // Closing a gap takes the version past those that the tenant had already, and perhaps past the target.
+        // Filling a gap jumps over the later versions that the tenant already had, and perhaps past the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
         if has_jumped {
             self.target = self.target.max(changed.version);
@@ -271,7 +271,7 @@ pub fn half_applied_advice(tenant: &Tenant, half: &HalfApplied) -> String {
     )
 }
 
-/// Whether a tenant has a database that is meant to stay.
+/// Whether a tenant is active or suspended.
 pub fn is_in_use(tenant: &Tenant) -> bool {
     matches!(tenant.status, tenant::Status::Active | tenant::Status::Suspended)
 }

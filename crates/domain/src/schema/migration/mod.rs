@@ -31,7 +31,7 @@ use crate::schema::code_migrations;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Migrations {
-    /// Of tenants that were migrated or checked after their onboarding.
+    /// An entry for each tenant that was migrated or checked after its onboarding.
     pub tenants: OrdMap<TenantId, Arc<TenantSchema>>,
     pub rollouts: OrdMap<RolloutId, Arc<Rollout>>,
     /// Tenants whose drift check is due or running.
@@ -45,10 +45,10 @@ pub struct TenantSchema {
     /// The moment before each of its latest versions was applied.
     pub restore_points: BTreeMap<u32, Stamp>,
     pub half_applied: Option<HalfApplied>,
-    /// The channel's `repeatables_changed` when they last ran.
+    /// The channel's `repeatables_changed` when the repeatable files last ran in this tenant.
     pub repeatables: Option<Stamp>,
     pub drift: Option<drift::LastCheck>,
-    /// Versions that it has beyond a missing one, because it got them in another order than its channel did.
+    /// Versions that the tenant has applied after a gap, because it applied them in a different order than its channel.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub later: BTreeSet<u32>,
 }
@@ -58,7 +58,7 @@ pub struct TenantSchema {
 #[serde(deny_unknown_fields)]
 pub struct HalfApplied {
     pub version: u32,
-    /// It is the version's down script.
+    /// The file is the version's down script.
     pub down: bool,
     pub path: String,
     pub started: Stamp,
@@ -218,7 +218,7 @@ impl Migrations {
         self.tenants.get(tenant)?.drift.as_ref()
     }
 
-    /// The versions that the tenant has beyond a missing one, in ascending order.
+    /// The versions that the tenant has applied after a gap, in ascending order.
     pub fn later(&self, tenant: &TenantId) -> Vec<u32> {
         let known = self.tenants.get(tenant);
         known.map_or_else(Vec::new, |known| known.later.iter().copied().collect())

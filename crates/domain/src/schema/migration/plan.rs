@@ -12,10 +12,10 @@ use crate::schema::migration::rollout::{Rollout, Stage};
 use crate::tenant::Tenant;
 use crate::values::{Name, Slug};
 
-/// Drift checks that are open at once in one group.
+/// The most drift checks that are open at once in one group.
 const CHECKS_PER_GROUP: usize = 2;
 const CHECK_EVERY_MS: u64 = 24 * 3_600_000;
-/// Scheduled checks that are queued at once.
+/// The most scheduled checks that are queued at once.
 const SCHEDULED_MAX: usize = 200;
 
 /// What the controller should do about a running rollout.
@@ -54,7 +54,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Decides the next move of a running rollout.
+/// Decides what a running rollout does next.
 pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Stamp) -> Decision {
     let mut running: BTreeMap<&Name, u32> = BTreeMap::new();
     let mut waiting = Vec::new();
@@ -135,7 +135,7 @@ pub fn drift_checks(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<
     start
 }
 
-/// Tenants that were not checked for a day, and whose agent can do it.
+/// The tenants that have not been checked for a day, and whose agent supports drift checks.
 pub fn overdue_drift_checks(state: &State, now: Stamp) -> Vec<TenantId> {
     let is_due = |tenant: &&Tenant| {
         let last = state.migrations.drift(&tenant.id).map_or(tenant.created, |last| last.at);

@@ -17,7 +17,7 @@ use crate::schema::{self, Push};
 use crate::tenant::{self, Create};
 use crate::values::Name;
 
-/// How the names of a push's scratch tenant and of its channel begin.
+/// The name prefix of a push's scratch tenant and of its channel.
 pub const PREFIX: &str = "trial-";
 
 const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
@@ -28,10 +28,10 @@ const AFTER: [Goal; 5] =
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TryPush {
-    /// Its channel is the name for the copy.
+    /// The scratch tenant. Its channel names the copy of the pushed channel.
     pub create: Create,
     pub push: Push,
-    /// Runs the versions that the baseline stands for in its place.
+    /// Run the squashed versions instead of the baseline.
     pub without_baseline: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct TryImport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
-    /// `None`: as the dump's migration history says.
+    /// `None`: the version is read from the dump's migration history.
     pub schema_version: Option<u32>,
     pub accept_differences: bool,
 }
@@ -55,7 +55,7 @@ pub struct Load {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Trial {
-    /// With the name of the channel's copy.
+    /// A push's trial, with the name of the channel's copy.
     Push(Name),
     Import(Load),
 }

@@ -1,6 +1,6 @@
 //! Finds a version by what its team calls it: `V3`, `20240611120000`, `0003_orders` or the file's name.
 //!
-//! A bare number is a place in the channel's list, as it has been since release 0.1.
+//! A bare number is a position in the channel's list, as it has been since release 0.1.
 
 use crate::cluster::version::RELEASE_0_2;
 use crate::machine::refusal::Refusal;
@@ -14,15 +14,15 @@ pub type Version<'a> = (&'a str, &'a str);
 /// The version that a text names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its place in the list, from 1. 0 is the empty database.
+    /// Its position in the list, from 1. 0 is the empty database.
     pub number: u32,
-    /// The text was read as a place in the list.
+    /// The text was read as a position in the list.
     pub is_by_place: bool,
     /// Another version, whose name has the same number as the text.
     pub other: Option<u32>,
 }
 
-/// Looks a text up. The error says what to do, for the channel of this name.
+/// Finds the version that `text` names. `channel` is used only in the error, which explains what to do.
 pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found, String> {
     let (text, newest) = (text.trim(), versions.len() as u32);
     let matching = |test: &dyn Fn(&str) -> bool| -> Vec<u32> {
@@ -81,8 +81,8 @@ pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Res
     Ok(found.number)
 }
 
-/// A version in a message: its name, or its number if the registry knows none. Messages are stored, so before cluster
-/// version 10 it is always the number.
+/// How messages name a version: by its name, or by its number if the name is unknown. Messages are stored, so before
+/// cluster version 10 it is always the number.
 pub fn label(state: &State, channel: &Name, version: u32) -> String {
     match super::versions::name(state, channel, version) {
         name if name.is_empty() || state.cluster.version < RELEASE_0_2 => version.to_string(),
@@ -101,7 +101,7 @@ fn leading_number(name: &str) -> Option<(Vec<&str>, &str)> {
         return None;
     }
     let prefixed = name.strip_prefix(['V', 'v', 'B', 'b']);
-    // Only Flyway separates the parts with underscores. Elsewhere one starts the title.
+    // Only Flyway separates the parts with underscores. In other layouts an underscore starts the title.
     let separators: &[char] = match prefixed.is_some() || name.contains("__") {
         true => &['.', '_'],
         false => &['.', '-'],

@@ -8,7 +8,7 @@ use crate::schema::{self, Channel};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// A channel whose files the registry has. Only then does it know the versions' names and down scripts.
+/// Finds a pushed channel. Only for those does the registry know the versions' names and down scripts.
 pub fn pushed<'a>(state: &'a State, name: &Name) -> Result<&'a Channel, Refusal> {
     state.schemas.get(name).map(AsRef::as_ref).ok_or_else(|| {
         let why = match schema::channel_names(state).contains(name) {
@@ -67,14 +67,14 @@ pub fn highest(state: &State, tenant: &Tenant) -> u32 {
     later.copied().unwrap_or(tenant.schema.applied)
 }
 
-/// What a channel's tenants should have: the newest version, unless a rollout since the last push chose another.
+/// The version that a channel's tenants should have: the newest, unless a rollout since the last push chose another.
 pub fn current(state: &State, name: &Name) -> u32 {
     let open = rollout::open(state, name).filter(|open| open.selection.is_everything());
     let chosen = || state.schemas.get(name)?.current;
     open.map(rollout::Rollout::version).or_else(chosen).unwrap_or_else(|| newest(state, name))
 }
 
-/// What one tenant should have.
+/// The version that one tenant should have.
 pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
     let name = &tenant.schema.channel;
     match (tenant.schema.target, rollout::open(state, name)) {
@@ -84,9 +84,10 @@ pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
     }
 }
 
-/// The version to onboard a tenant at; 0 leaves a folder's newest to the agent.
+/// The version to onboard a tenant at. 0 lets the agent use the newest version in its folder.
 pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
-    // An open rollout's template may yet be withdrawn. That rollout migrates the new tenant like any other.
+    // Use the base, because an open rollout's template may still be withdrawn.
+    // That rollout migrates the new tenant too.
     let base = schema::code_migrations::base(state, &tenant.schema.channel);
     if let Some(base) = base.filter(|_| tenant.schema.target == 0) {
         return base;
@@ -118,7 +119,7 @@ pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
     changed.is_some_and(|changed| changed >= tenant.created && applied != Some(changed))
 }
 
-/// Refuses a way back on which a down script is missing, and names the restore that leads there instead.
+/// Refuses a downgrade that lacks a down script, and names the restore that would reach the same version.
 pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Result<(), Refusal> {
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
     let highest = highest(state, tenant);

@@ -36,7 +36,7 @@ pub enum Order {
     Expire,
 }
 
-/// Changes a stream, or all streams of a channel's stream.
+/// Changes one tenant's stream, or a channel's stream for all of its tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manage {
@@ -134,13 +134,13 @@ pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
         .collect()
 }
 
-/// The region of a sink for which none is named: the only one that the source's tenants allow.
+/// The default region of a new sink: the only one that the source's tenants allow.
 pub fn default_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     check_source(state, source)?;
     only_region(state, source)
 }
 
-/// The same for an edit, which needs no served tenant and adds no stream.
+/// Like [`default_region`], without checking that a stream can be added to the source. Edits use this.
 pub fn only_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     let tenants = tenants_of(state, source);
     let mut regions: BTreeSet<&Name> = tenants.iter().flat_map(|tenant| &tenant.regions).collect();

@@ -18,9 +18,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::lineage;
 
-/// The earlier rules that one definition keeps.
+/// The most sets of earlier rules that one definition keeps.
 pub const EARLIER_MAX: usize = 8;
-/// Of a definition's present, earlier and proposed rules together. An agent gets them in one message.
+/// The size limit for a definition's present, earlier and proposed rules together. An agent gets them in one message.
 const ALL_RULES_BYTES_MAX: usize = 2 * RULES_BYTES_MAX;
 
 /// Replaces a definition's spec.
@@ -32,13 +32,13 @@ pub struct Edit {
     pub base: u64,
 }
 
-/// What edits have left in a definition.
+/// A definition's edit history, and its pending edit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Edits {
     /// The revision at which an edit was last proposed or took effect.
     pub changed: u64,
-    /// The edit that set the present tables and masking rules. 0: they are those of the creation.
+    /// The edit that set the present tables and masking rules. 0: they are unchanged since creation.
     pub in_force: u64,
     pub proposal: Option<Proposal>,
     /// The last edit that did not take effect, and why.
@@ -129,7 +129,8 @@ pub fn definition<'a>(state: &'a State, id: &StreamId) -> Result<&'a Definition,
 }
 
 fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> {
-    // A stream that is stopped for its sink stays so, and its secret can still be rotated.
+    // Check the sink only if it changes, so that a stream that is stopped because of its sink can still rotate its
+    // secret.
     let has_new_sink = known.spec.sink != spec.sink;
     if has_new_sink {
         command::check_sink(state, &spec.sink)?;
@@ -158,8 +159,8 @@ fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> 
     }
 }
 
-/// The streams whose agents decide about a proposal. A channel's tenants that never ran, or whose agents are silent,
-/// do not hold up the others.
+/// The streams whose agents must check a proposal. For a channel, this excludes tenants whose stream never ran or whose
+/// agent is silent, so that they do not block the others.
 pub fn checkers<'a>(state: &'a State, id: &StreamId) -> Vec<&'a Stream> {
     let mut views = status::views(state, None);
     views.retain(|view| view.stream.definition == *id && view.is_ordered());
@@ -170,7 +171,7 @@ pub fn checkers<'a>(state: &'a State, id: &StreamId) -> Vec<&'a Stream> {
     views.into_iter().map(|view| view.stream).collect()
 }
 
-/// Whether every agent that decides about a definition's proposal has checked it.
+/// Whether every agent that must check a definition's proposal has done so.
 pub(super) fn is_checked(state: &State, id: &StreamId) -> bool {
     let pending = state.cdc.definitions.get(id).map(|known| known.edits.pending());
     let checkers = checkers(state, id);
@@ -185,7 +186,7 @@ pub(super) fn record_check(state: &mut State, stream: &Stream, number: u64, erro
         return;
     }
     if !error.is_empty() && checkers(state, id).iter().any(|one| one.id == stream.id) {
-        // By id, since the text outlives the tenant.
+        // Name the tenant by id, since this text outlives the tenant.
         let why = match stream.id == *id {
             true => error.to_owned(),
             false => format!("tenant {}: {error}", stream.tenant),

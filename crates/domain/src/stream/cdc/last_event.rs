@@ -10,26 +10,26 @@ use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 use crate::values::{Name, Slug};
 
-/// For so long an agent tries to send the last event.
+/// How long an agent keeps trying to send the last event.
 pub const KEPT_MS: u64 = 24 * 3_600_000;
 
 /// What an agent needs to send a stream's last event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ended {
-    /// The definition that `secrets` are sealed to.
+    /// The definition whose id is the associated data of `secrets`.
     pub definition: StreamId,
     pub tenant: TenantId,
     pub slug: Slug,
     /// The tenant's last group, whose primary sends the event.
     pub group: Name,
-    /// Above all that the stream has had.
+    /// Higher than every generation that the stream has had.
     pub generation: u64,
     pub reason: Reason,
     pub at: Stamp,
     pub sink: Sink,
     pub secrets: Sealed,
-    /// Until when the signing secret from before the last rotation also signs.
+    /// Until this time, events are also signed with the secret from before the last rotation.
     pub former_secret_until: Option<Stamp>,
 }
 
@@ -40,7 +40,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As the last event has it.
+    /// The reason as the last event names it.
     pub fn as_str(self) -> &'static str {
         match self {
             Reason::TenantDeleted => "tenant_deleted",
@@ -78,7 +78,7 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a E
     state.is_primary(group, agent).then_some(ended)
 }
 
-/// Called before streams are removed, while their tenant exists. One that never ran has sent nothing, and needs no end.
+/// Call before streams are removed, while their tenant still exists. A stream that never ran needs no last event.
 pub(crate) fn keep(state: &mut State, reason: Reason, is_removed: impl Fn(&Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

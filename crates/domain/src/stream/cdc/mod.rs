@@ -26,22 +26,25 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::values::Name;
 
-/// What an agent lists among its steps if it can run streams.
+/// The capability that an agent reports if it can run streams.
 pub const CAPABILITY: &str = "cdc";
-/// What it lists if it also knows edits, sinks' credentials, several NATS servers, omitted rules and last events.
+/// The capability that an agent reports if it also supports edits, sink credentials, several NATS servers, omitted
+/// rules and last events.
 pub const EDIT_CAPABILITY: &str = "cdc_edit";
-/// Streams that run in one group. Each has a replication slot and a WAL sender, which reads all of the server's WAL.
+/// The most streams that run in one group.
+/// Each has a replication slot and a WAL sender, which reads all of the server's WAL.
 pub const PER_GROUP_MAX: usize = 100;
-/// Streams of one channel.
+/// The most streams of one channel.
 pub const PER_CHANNEL_MAX: usize = 8;
-/// Tables that one stream names.
+/// The most tables that one stream names.
 pub const TABLES_MAX: usize = 5_000;
-/// Of one stream's table names and encoded masking rules together. 2,000 tables of 16 columns need about 900 KiB.
+/// The size limit for one stream's table names and encoded masking rules.
+/// 2,000 tables of 16 columns need about 900 KiB.
 pub const RULES_BYTES_MAX: usize = 1_280 << 10;
 /// The same two limits in release 0.2, whose agents get the rules of all their streams in every message.
 const TABLES_MAX_0_2: usize = 200;
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
-/// How audit records name streams.
+/// The prefix of a stream's resource name in audit records.
 pub const RESOURCE_PREFIX: &str = "cdc/";
 
 /// All streams.
@@ -53,7 +56,7 @@ pub struct Cdc {
     pub streams: OrdMap<StreamId, Stream>,
     /// Why the last few streams were refused, for the callers that wait for them. Oldest first.
     pub refused: Vec<Refused>,
-    /// Tenants that were cloned from others, and which channels' streams leave out. Like tombstones, they stay.
+    /// Cloned tenants, which channels' streams skip. As with tombstones, an entry outlives its tenant.
     pub copies: OrdSet<TenantId>,
     /// Removed streams whose sinks are still to get the last event. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
@@ -66,7 +69,8 @@ pub struct Cdc {
 pub struct Definition {
     pub spec: Spec,
     pub paused: bool,
-    /// An agent has accepted one of its streams, or there was none to check. Until then, a refusal removes it.
+    /// An agent has accepted one of its streams, or it had no stream to check.
+    /// Until then, a refusal removes the definition.
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
@@ -92,7 +96,8 @@ pub struct Spec {
     /// The kinds of credentials in `secrets`, such as "bearer_token". Left out while empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub credentials: Vec<String>,
-    /// Until when the signing secret from before the last rotation also signs. Left out without one.
+    /// Until this time, events are also signed with the secret from before the last rotation.
+    /// Left out if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_secret_until: Option<Stamp>,
 }
@@ -121,9 +126,9 @@ pub struct Stream {
     pub id: StreamId,
     pub definition: StreamId,
     pub tenant: TenantId,
-    /// When it came to its group. The latest streams are those that a full group does not run.
+    /// When it came to its group. A group with too many streams does not run those that arrived last.
     pub arrived: Revision,
-    /// Paused by itself, among the streams of a channel.
+    /// This stream is paused individually, apart from the rest of its channel's streams.
     pub paused: bool,
     /// An agent has found that its tables can be streamed.
     pub accepted: bool,
@@ -134,7 +139,7 @@ pub struct Stream {
     pub position: Option<Position>,
     /// When `position` was committed.
     pub position_time: Stamp,
-    /// The first edit of tables or rules that the sink's rows may not follow yet. Left out while 0: there is none.
+    /// The first edit of tables or rules that the sink's rows may not reflect yet. 0 means none, and is not serialized.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub outdated_by: u64,
     /// The last proposed edit that its agent has checked. Left out while 0.
@@ -147,7 +152,7 @@ pub struct Stream {
 #[serde(deny_unknown_fields)]
 pub struct Position {
     pub lsn: u64,
-    /// That of the primary which reported it.
+    /// The epoch of the primary that reported it.
     pub epoch: Epoch,
 }
 
@@ -198,7 +203,8 @@ impl Cdc {
         edit::prune(self);
     }
 
-    /// What an audit record about `resource` covers. Other definitions' rules are left out: they may have megabytes.
+    /// The hash for an audit record about `resource`.
+    /// Other definitions' rules are left out, since they may take megabytes.
     pub(crate) fn digest(&self, resource: &str) -> digest::Hash {
         let id = StreamId::parse(resource.trim_start_matches(RESOURCE_PREFIX)).ok();
         let named = id.and_then(|id| self.definitions.get(&id));
@@ -211,7 +217,7 @@ impl Cdc {
 }
 
 impl Definition {
-    /// What an agent must list among its steps to run its streams.
+    /// The capability that an agent needs to run its streams.
     pub fn capability(&self) -> &'static str {
         match self.edits.is_empty() {
             true => self.spec.capability(),
@@ -293,18 +299,18 @@ impl Stream {
         self.generation = self.generation.saturating_add(1);
         self.gap = why.to_owned();
         self.position = None;
-        // The new snapshot replaces whatever followed earlier rules.
+        // The new snapshot replaces all rows that were sent under earlier rules.
         self.outdated_by = 0;
     }
 }
 
-/// An id that follows from `seed`.
+/// Derives an id from `seed`.
 pub fn id_from(seed: &impl Serialize) -> StreamId {
     let hash = digest::of(seed);
     StreamId::from_random(u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default()))
 }
 
-/// Where a definition's secrets are sealed to.
+/// The associated data with which a definition's secrets are encrypted.
 pub fn secrets_place(id: &StreamId) -> String {
     format!("{RESOURCE_PREFIX}{id}")
 }
@@ -318,8 +324,8 @@ pub fn sinks_of<'a>(
     own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
-/// Whether a group has streams that are `accepted`, or that are not. Only the former need `wal_level = logical`: a
-/// stream that may still be refused must not restart PostgreSQL.
+/// Whether a group has streams whose `accepted` equals the argument. Only accepted streams need `wal_level = logical`,
+/// because a stream that may still be refused must not restart PostgreSQL.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
@@ -372,7 +378,7 @@ pub(crate) fn mark_copy(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Begins a new generation, since the slot did not come along to the tenant's new database.
+/// Begins a new generation, because the tenant's new database does not have the replication slot.
 pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved: bool) {
     let revision = state.revision.next();
     state.cdc.edit_streams(
@@ -387,8 +393,8 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
     );
 }
 
-/// Pauses every stream of a restored registry: it may have been removed after the copy was made. Generations of the
-/// lost time are skipped, since each took a revision.
+/// Pauses every stream after a registry restore, since it may have been removed after the snapshot. Also bumps each
+/// generation past those that were lost; each of them took at least one revision.
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));

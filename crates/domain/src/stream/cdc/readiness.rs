@@ -61,7 +61,7 @@ fn low_setting(group: &Group, member: &Member) -> Option<String> {
         .filter_map(|name| Some((name, running(member, name)?)))
         .find(|(name, value)| is_low(name, value))?;
     let status = member.facts.config.as_ref()?.settings.get(name)?;
-    // It says how to undo an ALTER SYSTEM.
+    // The setting's message explains how to undo an ALTER SYSTEM.
     let first = match status.message.as_str() {
         "" => String::new(),
         message => format!("{message}, then "),

@@ -61,7 +61,7 @@ pub struct Report {
 #[serde(deny_unknown_fields)]
 pub struct Update {
     pub stream: StreamId,
-    /// The update is ignored in any other.
+    /// The update is ignored unless the stream is still in this generation.
     pub generation: u64,
     pub news: News,
 }
@@ -97,7 +97,8 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
     state.is_primary(group, agent).then_some(stream)
 }
 
-/// What to commit, if anything cannot wait. Positions that could wait come along, so a group has one timer.
+/// The report to commit, if any update is urgent.
+/// Positions that could wait are included, so a group needs only one timer.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
     let mut examined = BTreeSet::new();
@@ -120,7 +121,7 @@ pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) ->
     is_due.then(|| Report { agent: agent.clone(), updates })
 }
 
-/// What State lacks of a report, and whether it must be committed now.
+/// The part of a report that State does not have yet, and whether it must be committed now.
 fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(News, bool)> {
     if seen.phase == Phase::Refused && !state.cdc.definitions.get(&stream.definition)?.accepted {
         return Some((News::Refused(seen.error.clone()), true));
@@ -139,7 +140,7 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
     Some((News::Position(position), is_urgent))
 }
 
-/// `examined` has the definitions whose proposals were already tested for completeness.
+/// The updates about edits in a report. `examined` holds the definitions already tested for a fully checked proposal.
 fn news_of_edits<'a>(
     state: &State,
     stream: &'a Stream,
@@ -154,7 +155,7 @@ fn news_of_edits<'a>(
         all.push(News::Applied(seen.applied_edit));
     }
     let proposal = edits.pending();
-    // The last tenant that it waited for may have left, or its agent gone silent.
+    // A proposal can become fully checked without a report: the last tenant may have left, or its agent gone silent.
     let mut is_complete =
         || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
     if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {

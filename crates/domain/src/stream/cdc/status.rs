@@ -11,7 +11,7 @@ use crate::machine::state::State;
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
 
-/// An older report says nothing about a stream.
+/// A report that is older than this is ignored.
 const REPORT_MS: u64 = 15_000;
 
 /// What a stream is doing, from best to worst.
@@ -31,15 +31,15 @@ pub enum Phase {
 /// Why the registry does not let a stream send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// The agent keeps its slot.
+    /// The stream is paused. The agent keeps its slot.
     Paused(String),
     /// The tenant's database is being created or removed. The agent does not get the stream.
     NoDatabase,
-    /// It breaks a rule. The agent does not get the stream, and so drops its slot.
+    /// The stream violates a rule. The agent does not get the stream, and so drops its slot.
     Stopped(String),
 }
 
-/// A stream with everything that decides about it.
+/// A stream with everything that determines its status.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
     pub stream: &'a Stream,
@@ -63,7 +63,8 @@ pub struct Status<'a> {
 }
 
 impl Status<'_> {
-    /// The report, if the lag in it was measured. Until its snapshot is complete, a stream has one only while it waits.
+    /// The report, if it has a measured lag.
+    /// Before its snapshot is complete, a stream has a lag only while it is waiting.
     pub fn with_lag(&self) -> Option<&Observed> {
         self.observed.filter(|seen| {
             let has_begun = matches!(seen.phase, Phase::Streaming | Phase::Failing | Phase::Paused);
@@ -76,7 +77,7 @@ impl Status<'_> {
         self.phase != Phase::Paused && self.observed.is_some_and(|seen| !seen.waiting.is_empty())
     }
 
-    /// The only error that an agent reports for a running stream is the list of tables that it leaves out.
+    /// Whether a running stream omits some tables. That is the only error that an agent reports for a running stream.
     pub fn is_partial(&self) -> bool {
         matches!(self.phase, Phase::Streaming | Phase::Snapshot)
             && self.observed.is_some_and(|seen| !seen.error.is_empty())
@@ -84,7 +85,7 @@ impl Status<'_> {
 }
 
 impl Phase {
-    /// The word operators read.
+    /// The phase as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Phase::Streaming => "streaming",
@@ -156,7 +157,7 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
     by_user.or_else(|| paused_by(state, view.tenant).map(str::to_owned)).map(Hold::Paused)
 }
 
-/// No rows leave a tenant that its own services may not read.
+/// Why a tenant's streams are paused. No rows are sent while the tenant's own services may not read them.
 pub(super) fn paused_by(state: &State, tenant: &Tenant) -> Option<&'static str> {
     if tenant.status == tenant::Status::Suspended || tenant.dispute.is_some() {
         return Some("the tenant is suspended; it continues when the tenant is resumed");
@@ -216,7 +217,7 @@ impl View<'_> {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
-    /// Whether it should send and does not. Pausing a stopped stream says that this is intended.
+    /// Whether the stream should be sending and is not. Pausing a stopped stream marks the stop as intended.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
         (status.phase > Phase::Paused || status.is_waiting())
             && !self.stream.paused

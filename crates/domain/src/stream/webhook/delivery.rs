@@ -19,7 +19,7 @@ const REJECTED_PAUSE_MAX_MS: u64 = 300_000;
 /// Limits the rate of requests to an endpoint that rejects everything.
 const AFTER_REJECTION_MS: u64 = 50;
 
-/// How far a webhook's deliveries are. A new leader continues from the one in State.
+/// A webhook's delivery progress. A new leader continues from the copy in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
@@ -28,7 +28,7 @@ pub struct Progress {
     /// For each blocked subject, the position after which its undelivered events begin.
     pub blocked: BTreeMap<String, u64>,
     pub delivered: u64,
-    /// About how many events left the log undelivered. A replay resets it.
+    /// Approximately how many events were dropped from the log undelivered. A replay resets it.
     pub missed: u64,
     pub failing: Option<Failing>,
 }
@@ -130,7 +130,7 @@ impl Delivery {
             }
             Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
-                // While other events get through, the cause may be this event.
+                // If earlier requests succeeded, this event may be the cause, so it also counts as a rejection.
                 let retry = match self.outages {
                     0 => (rejections + 1, due),
                     _ => (rejections, now),
@@ -163,7 +163,8 @@ impl Delivery {
         self.progress.failing = Some(Failing { since, error });
     }
 
-    /// What has left the log cannot be looked at, so unwanted events count too, and a blocked subject counts once.
+    /// Counts the events that were dropped from the log undelivered. They can no longer be read, so the count is
+    /// approximate: unwanted events are included, and a blocked subject counts once.
     fn count_missed(&mut self, log: &EventLog) {
         let (dropped, progress) = (log.dropped(), &mut self.progress);
         progress.missed += dropped.saturating_sub(progress.scanned);

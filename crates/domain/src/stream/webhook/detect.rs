@@ -30,7 +30,7 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
                 }
                 of_tenant(&mut found, before, state, old, new);
             }
-            // One that never became active was never announced.
+            // A tenant that never became active had no creation event, so it gets no deletion event.
             DiffItem::Remove(id, old) if !is_held_by(before, old, Kind::Onboard) => {
                 migrating.remove(id);
                 deleted.push((EventType::TenantDeleted, describe(state, old)));
@@ -125,7 +125,7 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
     }
 }
 
-/// For an operation whose status has changed.
+/// The event for an operation whose status has changed.
 fn of_operation(
     found: &mut Found,
     state: &State,
@@ -172,7 +172,7 @@ fn of_operation(
                 found.push((EventType::TenantRestored, versioned("recover")));
             }
         },
-        // Its data is again what it was before the move.
+        // A move back restores the data from before the move.
         Some(Task::MoveBack(_)) if new.kind == Kind::Move => {
             found.push((EventType::TenantRestored, versioned("move_back")));
         }
@@ -180,7 +180,7 @@ fn of_operation(
     }
 }
 
-/// A request without a summary is from before release 0.3, whose nodes do not know these events.
+/// The event for an approval. One without a summary gets none: it is from before release 0.3, which added these events.
 fn of_approval(state: &State, approval: &Approval) -> Option<(EventType, Data)> {
     use approval::Status::*;
     let request = Some(&approval.request).filter(|request| !request.summary.is_empty())?;
@@ -208,7 +208,8 @@ fn is_fully_erased(state: &State, operation: &Operation) -> bool {
     erasure.is_some_and(|known| known.is_complete())
 }
 
-/// True when the failure is known, since the undo may take long. The backups of a deletion and of a move count.
+/// Whether a backup has just failed, including one taken by a deletion or a move.
+/// It does not wait for the undo, which may be slow.
 fn is_failed_backup(old: &Operation, new: &Operation) -> bool {
     let was_due = match new.kind {
         Kind::Backup => matches!(old.status, Status::Queued | Status::Running),

@@ -130,7 +130,7 @@ pub struct Data {
     pub requester: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub decider: String,
-    /// A request in words, without its reason.
+    /// The summary of an approval request, without the requester's reason.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub summary: String,
 }
@@ -175,7 +175,7 @@ impl EventLog {
         rest.map(|(position, event)| (*position, event))
     }
 
-    /// The position after which come the events from this time on.
+    /// The position just before the first event at or after this time.
     pub fn position_before(&self, since: Stamp) -> u64 {
         let first = self.after(0).find(|(_, event)| event.at >= since);
         first.map_or(self.last(), |(position, _)| position - 1)

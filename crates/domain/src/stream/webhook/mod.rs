@@ -3,8 +3,8 @@
 //! ```text
 //! apply ──► detect (State before and after) ──► EventLog ──► Delivery (the leader, in memory) ──► Progress
 //! ```
-//! An event is committed with the change that it describes, so none is lost between leaders. The log is kept only while a
-//! webhook exists.
+//! An event is committed with the change that it describes, so none is lost between leaders.
+//! The log is kept only while a webhook exists.
 
 pub mod delivery;
 pub(crate) mod detect;
@@ -34,7 +34,7 @@ pub use update::{Rotation, Update};
 pub const WEBHOOKS_MAX: usize = 32;
 /// How long a webhook fails before its alert is raised.
 pub const ALERT_AFTER_MS: u64 = 300_000;
-/// How the resources of audit records begin.
+/// The prefix of this module's resource names in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
 
 /// Everything about webhooks in State.
@@ -43,7 +43,7 @@ pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
 pub struct Webhooks {
     pub hooks: OrdMap<Name, Webhook>,
     pub log: EventLog,
-    /// The version that each running migration has taken its tenant away from.
+    /// For each tenant that is being migrated, the version that it had before.
     migrating: OrdMap<TenantId, u32>,
 }
 
@@ -52,12 +52,12 @@ pub struct Webhooks {
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
     pub spec: Spec,
-    /// The principal whose view of the fleet it has.
+    /// The webhook gets only the events that this principal may see.
     pub creator: String,
     pub created: Stamp,
-    /// The revision of its creation, which tells it from an earlier one of the same name.
+    /// The revision of its creation, which distinguishes it from an earlier webhook of the same name.
     pub revision: Revision,
-    /// How often it was replayed, and after which position the last time.
+    /// How many times it was replayed. `replay_after` is the position after which the last replay began.
     pub replays: u64,
     pub replay_after: u64,
     /// As the leader last committed it.
@@ -80,9 +80,9 @@ pub struct Spec {
     /// Encrypted, because its path may hold a key.
     pub url: Sealed,
     pub secret: Sealed,
-    /// Empty: the public CAs and the host's.
+    /// The CAs to trust. Empty: the public CAs and the host's.
     pub ca_pem: String,
-    /// Empty: all, including those of later releases.
+    /// The event types to send. Empty: all, including those of later releases.
     pub types: BTreeSet<EventType>,
     /// The creator's address, groups and kind of sign-in at the time, for policies.
     pub source: String,
@@ -113,12 +113,12 @@ pub enum Order {
         name: Name,
         since: Stamp,
     },
-    /// From the leader, about once a minute.
+    /// The leader's progress report, sent about once a minute.
     Report(Report),
     Update(Box<Update>),
 }
 
-/// How far a webhook's deliveries are.
+/// A report of a webhook's delivery progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -129,7 +129,7 @@ pub struct Report {
     pub progress: Progress,
 }
 
-/// What a webhook's URL, secret or credential is bound to.
+/// The associated data with which a webhook's URL, secret or credential is encrypted.
 pub fn aad(name: &Name, part: &str) -> String {
     format!("webhook/{name}/{part}")
 }
@@ -150,7 +150,7 @@ impl Webhook {
         self.spec.types.is_empty() || self.spec.types.contains(&event_type)
     }
 
-    /// Its creator, unless that access has ended. A webhook must not outlive a stolen credential.
+    /// The webhook's creator, unless their access has ended. A webhook must stop once a stolen credential is revoked.
     pub fn principal<'a>(&self, state: &'a State, now: Stamp) -> Result<&'a Principal, String> {
         let is_token = state.identities.tokens.contains_key(&self.creator);
         let has_expired = is_token && token::active(state, &self.creator, now).is_none();

@@ -30,7 +30,7 @@ pub struct Update {
     pub overlap_ms: u64,
     /// The actor becomes the creator.
     pub take_over: bool,
-    /// The actor's. They are stored with a new URL and with `take_over`.
+    /// The actor's address. Like `groups` and `single_sign_on`, it is stored only with a new URL or with `take_over`.
     pub source: String,
     pub groups: Vec<String>,
     pub single_sign_on: bool,
@@ -61,7 +61,8 @@ impl Update {
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // Without this an admin could read with the creator's view, or widen that view by accident.
+        // Otherwise an admin could redirect events that only the creator may see, or widen the webhook's view by
+        // accident.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",
@@ -83,7 +84,7 @@ impl Update {
             hook.rotation = Some(Rotation {
                 revision: state.revision.next(),
                 former_secret: std::mem::replace(&mut hook.spec.secret, secret),
-                // Without an overlap no node may sign with it again, whatever its clock shows.
+                // Without an overlap, no node may sign with the old secret again, whatever its clock shows.
                 overlap_end: match self.overlap_ms {
                     0 => Stamp(0),
                     overlap_ms => at.plus_millis(overlap_ms),

@@ -1,7 +1,7 @@
 //! Tracks which client processes hold a tenant's password. A rotation waits only for these.
 //!
-//! A process that was given a version holds it until it says that it does not, or until the login is retired. What one
-//! says beyond what it was given counts for nothing.
+//! A process that received a version holds it until it acknowledges releasing it, or until the login is retired. Its
+//! acknowledgements count only for versions that it has received.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,23 +10,23 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::credential::Slot;
 
-/// Holders kept of one tenant, and of one principal among them. Beyond that the one that read longest ago is forgotten:
-/// of the principal's own first, so that nobody pushes others out.
+/// The most holders that are kept for one tenant. Beyond this or the per-principal limit, the holder with the oldest
+/// read is forgotten. A principal's own holders go first, so that it cannot push out those of others.
 pub const HOLDERS_MAX: usize = 1_024;
 pub const HOLDERS_PER_PRINCIPAL_MAX: usize = 256;
 /// The longest name of a process.
 pub const INSTANCE_BYTES_MAX: usize = 64;
 
-/// One process, and the versions that it may have connections of.
+/// One process, and the credential versions with which it may have connections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CredentialHolder {
     pub principal: String,
-    /// Which of the principal's processes; empty when it does not say.
+    /// The name of the principal's process. Empty if the client does not send one.
     pub instance: String,
     pub oldest: u64,
     pub newest: u64,
-    /// When it last read.
+    /// When it last read the credential.
     pub read: Stamp,
 }
 
@@ -41,7 +41,7 @@ impl std::fmt::Display for CredentialHolder {
     }
 }
 
-/// An order to give a service the password in force.
+/// Records that a service is about to receive the current password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CredentialRead {
@@ -51,7 +51,7 @@ pub struct CredentialRead {
     pub instance: String,
 }
 
-/// Writes down who is about to be given it.
+/// Records the process as a holder of the current password.
 pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -> Result<Change, Refusal> {
     check_instance(&order.instance)?;
     let credential = &state.tenant(&order.tenant)?.credential;
@@ -90,7 +90,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
     Ok(Change::tenant(&order.tenant))
 }
 
-/// A process's word that it holds nothing older than this version: no connection, and none that it would open.
+/// A process's confirmation that it has no connection with a version older than this, and will open none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acknowledge {
@@ -99,11 +99,11 @@ pub struct Acknowledge {
     pub instance: String,
 }
 
-/// Takes it down. Said twice, or by one that holds nothing, it changes nothing.
+/// Records an acknowledgement. A repeated one, or one from a process that holds nothing, changes nothing.
 pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Result<Change, Refusal> {
     check_instance(&order.instance)?;
     let current = state.tenant(&order.tenant)?.credential.version;
-    // A process that is done says the version behind the present one.
+    // A process that has released everything sends the current version plus one.
     if order.version > current + 1 {
         return Err(Refusal::field(
             "version",
@@ -122,7 +122,7 @@ pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Resul
     Ok(Change::tenant(&order.tenant))
 }
 
-/// The holders that may still have connections of a version before this one. Who lost all rights has none to wait for.
+/// The holders that may still have connections with a version before this one. Revoked principals are excluded.
 pub fn behind<'a>(
     state: &'a State,
     tenant: &TenantId,
@@ -136,17 +136,17 @@ pub fn behind<'a>(
     holders.filter(move |h| h.oldest < version).filter(has_rights)
 }
 
-/// Whether everybody that is known has said that nothing before this version is held.
+/// Whether every known holder has released all versions before this one.
 pub fn settled(state: &State, tenant: &TenantId, version: u64) -> bool {
     behind(state, tenant, version).next().is_none()
 }
 
-/// Whether somebody may hold a version of whom nothing was written down: it is older than the writing down.
+/// Whether a credential may have unrecorded holders, because it was published before a restore of the registry.
 pub(crate) fn may_be_unknown(state: &State, published: Stamp) -> bool {
     state.cluster.holders_since.is_some_and(|since| published <= since)
 }
 
-/// Nothing before this version is of use to anybody any more.
+/// Forgets who holds versions before this one, which no longer work.
 pub(crate) fn forget_older(state: &mut State, tenant: &TenantId, version: u64) {
     let mut holders = state.holders.get(tenant).cloned().unwrap_or_default();
     for holding in &mut holders {

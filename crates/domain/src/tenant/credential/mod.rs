@@ -29,13 +29,13 @@ pub struct Credential {
     pub active: Slot,
     pub a: Sealed,
     pub b: Sealed,
-    /// When the version in force was published. Left out of the first one, which is as old as its tenant.
+    /// When the current version was published. `None` for the first version, which is as old as its tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotated: Option<Stamp>,
 }
 
 impl Credential {
-    /// The sealed password of a slot.
+    /// The encrypted password of a slot.
     pub fn sealed(&self, slot: Slot) -> &Sealed {
         match slot {
             Slot::A => &self.a,
@@ -43,7 +43,7 @@ impl Credential {
         }
     }
 
-    /// The next version comes into force.
+    /// Makes the next version the current one.
     pub(crate) fn activate(&mut self, at: Stamp, next: NextCredential) {
         match next.slot {
             Slot::A => self.a = next.sealed,
@@ -71,7 +71,7 @@ impl Slot {
         }
     }
 
-    /// The one that is not in use while this one is.
+    /// The other slot.
     pub fn other(self) -> Slot {
         match self {
             Slot::A => Slot::B,
@@ -80,12 +80,12 @@ impl Slot {
     }
 }
 
-/// The version that is to come into force.
+/// The credential that a rotation will publish.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NextCredential {
     pub version: u64,
     pub slot: Slot,
-    /// Bound to its tenant, slot and version, before PostgreSQL hears of it.
+    /// The password, encrypted before it is sent to PostgreSQL, and bound to its tenant, slot and version.
     pub sealed: Sealed,
 }

@@ -1,7 +1,8 @@
 //! The operation that rotates a tenant's password, using the inactive login.
 //!
-//! It is sealed before PostgreSQL hears of it, published once it lets somebody in, and the former one is retired when
-//! nobody holds it any more. Up to the publishing it can be taken back; from there it goes on to its end.
+//! The new password is stored encrypted before it is sent to PostgreSQL, and is published once a login with it
+//! succeeds. The former one is retired when no client holds it. A rotation can be undone until it publishes; then it
+//! must finish.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,14 +18,14 @@ use crate::relocation::online::other_operations;
 use crate::tenant::credential::{self, NextCredential};
 use crate::tenant::{Status, Tenant};
 
-/// The shortest and the longest time that clients may be waited for.
+/// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
 /// The timeout of a wait for clients that a leak has ended. It is outside [`GRACE_MS`], so no other wait has it.
 const NO_GRACE_MS: u64 = 0;
-/// Holders that the proof names.
+/// The most holders that the proof names.
 const NAMED_MAX: usize = 8;
 
-/// An order to change a tenant's password.
+/// Starts a rotation of a tenant's password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rotate {
@@ -32,15 +33,15 @@ pub struct Rotate {
     pub operation: OperationId,
     pub etag: String,
     pub next: NextCredential,
-    /// Somebody has the present one who must not: nobody is waited for.
+    /// The current password has leaked, so the rotation does not wait for clients.
     pub leaked: bool,
     pub grace_ms: u64,
     #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
     pub turn: SchedulingOptions,
 }
 
-/// Opens the operation, or hastens the one that is at work when the credential has leaked. What was drawn for another
-/// version than the next one is refused: two were asked for at once.
+/// Opens the operation. If the credential has leaked, speeds up a rotation that is already open instead. Refuses a
+/// password that was not generated for the next version, which happens when two rotations are requested at once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked || order.turn.priority == Priority::Urgent {
         other_operations::check_urgent_rotation(state, &order.tenant)?;
@@ -67,7 +68,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     if operation::is_free(state, tenant, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation, wanted.as_ref()))?;
     } else if let Some(before) = unpublished(state, &order.tenant) {
-        // What was drawn for the same version could never be published behind it.
+        // Both rotations have a password for the same version, so this one could never be published.
         return Err(Refusal::OperationInProgress { tenant: order.tenant, operation: before });
     }
     let opening = NewOperation {
@@ -93,7 +94,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     Ok(change)
 }
 
-/// It has its tenant now, if its next password is the one that comes after the one in force.
+/// Gives the tenant to the operation, if its password is for the version after the current one.
 pub(crate) fn hold(
     tenant: &mut Tenant,
     operation: &OperationId,
@@ -116,21 +117,21 @@ pub(crate) fn hold(
     Ok(())
 }
 
-/// The change of a tenant's credential that is at work or waits for its turn.
+/// The tenant's rotation that is running or queued.
 fn unretired<'a>(state: &'a State, tenant: &'a TenantId) -> Option<&'a Operation> {
     let held = state.holder(tenant).into_iter();
     let mut all = held.chain(operation::queued_of(state, tenant));
     all.find(|operation| operation.kind == Kind::Rotate)
 }
 
-/// The same, while what it brings is not in force.
+/// The tenant's running or queued rotation, if it has not published its password yet.
 fn unpublished(state: &State, tenant: &TenantId) -> Option<OperationId> {
     let known = unretired(state, tenant)?;
     known.wanted.as_ref().map(|_| known.id.clone())
 }
 
-/// A change that is at work, or that waits for its turn, waits for no client any more; none when there is none, or it
-/// does not.
+/// Makes a running or queued rotation stop waiting for clients.
+/// Returns `None` if there is no such rotation, or it has no wait left to skip.
 fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Change>, Refusal> {
     let Some(known) = unretired(state, tenant) else {
         return Ok(None);
@@ -164,8 +165,8 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
     Ok(Some(operation::store(state, at, operation)))
 }
 
-/// A change that waits for a person keeps no leaked password open: the next one begins at the login that it left usable,
-/// and closes it. Nobody else of the tenant's comes in between.
+/// Ends a stuck rotation, so that it cannot keep a leaked password valid. The new rotation takes the tenant before any
+/// other operation can, and starts with the login that the stuck one left usable.
 fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Refusal> {
     let is_stuck = |o: &&Operation| o.kind == Kind::Rotate && o.status == operation::Status::Stuck;
     let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
@@ -179,15 +180,15 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
     Ok(())
 }
 
-/// The new password is the one in force, and everybody hears of it. What a restored registry has published already is
-/// not published again.
+/// Makes the new password the current one, which notifies clients. A password that a restored registry has already
+/// published is not published again.
 pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let Some(DesiredChange::Credential(next)) = operation.wanted.clone() else {
         return Ok(());
     };
     let tenant = state.tenant(&operation.tenant)?;
     let unknown = credential::may_be_unknown(state, tenant.credential_published());
-    // Nobody can acknowledge for those of whom nothing was written down: the whole grace is waited.
+    // Unrecorded holders cannot acknowledge, so in that case the rotation waits for the whole grace period.
     let drains = operation.steps.iter().any(|s| s.goal == Goal::DrainClients);
     operation.wait = (drains && !unknown).then(|| Wait::Acknowledged(state.revision.next()));
     let index = operation.cursor;
@@ -199,26 +200,26 @@ pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
         }
         Ok(())
     });
-    // It is the tenant's own now.
+    // The password is now stored in the tenant's row.
     operation.wanted = None;
     activated.map(drop)
 }
 
-/// Whether nobody needs to be waited for any more.
+/// Whether no client needs to be waited for any more.
 pub fn is_drained(state: &State, operation: &Operation) -> bool {
     let version = state.tenants.get(&operation.tenant).map(|t| t.credential.version);
     let settled = version.is_none_or(|version| credential::settled(state, &operation.tenant, version));
     settled && matches!(operation.wait, Some(Wait::Acknowledged(_)))
 }
 
-/// Whether it changes a password that has leaked: then it has no step that waits for clients, or that was called off.
+/// Whether the rotation replaces a leaked password. If so, its step `drain_clients` is missing or was cut short.
 pub fn is_leaked(operation: &Operation) -> bool {
     let is_ended = |step: &Step| step.timeout_ms == NO_GRACE_MS || step.proof == [LEAKED_ROTATION];
     let waits = |step: &Step| step.goal == Goal::DrainClients && !is_ended(step);
     operation.kind == Kind::Rotate && !operation.steps.iter().any(waits)
 }
 
-/// Who was waited for, and whether in vain.
+/// The proof of the step `drain_clients`: which clients were waited for, and whether the grace period ran out.
 pub(crate) fn drained(state: &State, operation: &Operation, grace_ms: u64) -> Vec<String> {
     let Ok(tenant) = state.tenant(&operation.tenant) else {
         return Vec::new();
@@ -238,7 +239,7 @@ pub(crate) fn drained(state: &State, operation: &Operation, grace_ms: u64) -> Ve
     lines
 }
 
-/// The former login is gone: who held it holds it no more.
+/// Forgets the holders of the former password, now that its login is retired.
 pub(crate) fn retired(state: &mut State, tenant: &TenantId) -> Result<(), Refusal> {
     let version = state.tenant(tenant)?.credential.version;
     credential::forget_older(state, tenant, version);

@@ -12,17 +12,17 @@ use crate::tenant::{Status, Tenant};
 /// How old a credential may become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// 0: none is changed by itself.
+    /// 0 turns scheduled rotation off.
     pub every_ms: u64,
-    /// Changes at work at once, whoever asked for them.
+    /// The most rotations that run at once, including those that were requested by hand.
     pub at_once_max: usize,
 }
 
-/// A change that did not come to its end is not begun again before this: its cause is rarely gone in a moment.
+/// How long to wait before retrying a rotation that did not finish. Its cause rarely goes away at once.
 const AGAIN_MS: u64 = 3_600_000;
 
-/// The active tenants whose credential is older than the schedule lets it be, the oldest first. The census is of this State:
-/// while it knows of none, no tenant is read.
+/// The active tenants whose credential is older than the schedule allows, oldest first. `census` must be of this State.
+/// If it shows no such credential, no tenant is read.
 pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
     if every_ms == 0 || !census.has_credential_aged(now, every_ms) {
         return Vec::new();
@@ -36,7 +36,7 @@ pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms
     due
 }
 
-/// Whose credential is to be changed now: of those whose agent is heard.
+/// The tenants whose credential should be rotated now. Only tenants whose agent is reachable are included.
 pub fn due(
     state: &State,
     census: &TenantCounts,
@@ -53,7 +53,7 @@ pub fn due(
     let mut failed: BTreeMap<&TenantId, Stamp> = BTreeMap::new();
     for operation in state.operations.values().filter(|o| o.kind == Kind::Rotate) {
         match operation.ended {
-            // What waits for a person, or for an agent that is away, keeps nobody from its turn.
+            // A rotation that is stuck, or whose agent is unreachable, does not count towards the limit.
             None => at_work += usize::from(operation.status != End::Stuck && answers(&operation.tenant)),
             Some(ended) if operation.status != End::Done => {
                 let last = failed.entry(&operation.tenant).or_default();

@@ -14,13 +14,13 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::{Name, Slug};
 
-/// Starts erasing a deleted tenant, or repeats that.
+/// Starts or repeats the erasure of a deleted tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// What [`confirmation`] returns, typed again.
+    /// The text from [`confirmation`], typed as confirmation.
     pub confirm: String,
 }
 
@@ -38,11 +38,12 @@ pub struct Erasure {
     pub operation: OperationId,
     /// The groups that it has been on, and when each was first verified to hold no database of it.
     pub groups: BTreeMap<Name, Option<Stamp>>,
-    /// The stores that may hold it, and when each was first verified not to.
+    /// The stores that may hold its data, and when each was first verified to hold none.
     pub stores: BTreeMap<Name, Option<Stamp>>,
     /// The ids of the root keys that may have encrypted its keys, and of the WAL keys that may have encrypted its rows.
     pub root_keys: BTreeSet<String>,
-    /// The providers' keys and recovery keys that open a key ring with one of those. A copy of that ring may exist.
+    /// The providers' keys and recovery keys that open a key ring containing one of `root_keys`.
+    /// A copy of such a ring may exist.
     pub providers: BTreeSet<String>,
 }
 
@@ -60,11 +61,11 @@ pub struct Erase {
     pub ids: BTreeSet<TenantId>,
     /// For each step, the group whose primary runs it and the stores that it erases.
     pub steps: Vec<(Name, Vec<Name>)>,
-    /// One for each store, so that the agents may open it. They name no real backup.
+    /// One placeholder for each store, which lets the agents open that store. These are not real backups.
     pub stores: Vec<BackupRef>,
 }
 
-/// The deleted or erased tenants with this id or slug. Those that are erased count only if no other has the slug.
+/// The deleted or erased tenants with this id or slug. Erased ones are returned only if no deleted one has the slug.
 pub fn find<'a>(state: &'a State, text: &str) -> Vec<&'a TenantId> {
     if let Ok(id) = TenantId::parse(text) {
         let known = state.tombstones.get_key_value(&id).map(|(id, _)| id);
@@ -163,7 +164,7 @@ pub(crate) fn note_providers(state: &mut State) {
     }
 }
 
-/// Whether a store is known to hold backups or their keys, so that an empty folder in its place is one that is not mounted.
+/// Whether a store is known to hold backups or their keys. If so, an empty folder means that the store is not mounted.
 pub fn has_backups(state: &State, store: &Name) -> bool {
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     state.store_copies.get(store).is_some_and(|copy| copy.is_started)
@@ -201,7 +202,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         task: Task::Erase(Erase { ids: erasure.ids.clone(), steps, stores }),
         turn: Default::default(),
     };
-    // From here on nothing can be restored, also if the operation fails. Expiry then deletes what is marked.
+    // From here on nothing can be restored, even if the operation fails. Expiry then deletes what is marked.
     for id in &erasure.ids {
         backup::edit(state, id, |catalog| {
             catalog.former.clear();
@@ -303,8 +304,8 @@ fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
     Refusal::WrongState { tenant: confirmation(state, tenant), state: "deleted".to_owned(), next }
 }
 
-/// One step for each group that has held the tenant and is not fenced, and for each that must erase a store. Those with
-/// stores come first, so that a group that is down does not keep the key from being deleted.
+/// One step for each unfenced group that has held the tenant, and for each group that must erase a store. Steps that
+/// erase stores come first, so that a group that is down does not delay deleting the key.
 fn assign_steps(
     state: &State,
     tenant: &TenantId,
@@ -335,7 +336,7 @@ fn assign_steps(
     }
     let mut steps: Vec<(Name, Vec<Name>)> = work.into_iter().collect();
     for (_, stores) in &mut steps {
-        // A copy comes after its original, from which it could be filled again.
+        // Erase a copy after its original, or it could be filled again from there.
         stores.sort_by_key(|store| state.store_copies.contains_key(store));
     }
     steps.sort_by_key(|(_, stores)| stores.is_empty());

@@ -31,7 +31,7 @@ pub struct Entry {
 pub enum Fate {
     /// It was deleted, at this time if that is known.
     Gone(Option<Stamp>),
-    /// It still exists, and is expected to until this time. `None`: until an operator acts.
+    /// It still exists, and is expected to be deleted at this time. `None`: only an operator can delete it.
     Remains(Option<Stamp>),
     NotChecked,
 }
@@ -40,7 +40,7 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
     Entry { subject: subject.into(), fate, detail: detail.into() }
 }
 
-/// The entries of a receipt. `keep_ms` is for how long a scheduled backup of the registry is kept, if any are taken.
+/// The entries of a receipt. `keep_ms` is how long scheduled backups of the registry are kept, if any are taken.
 pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let mut entries = databases(state, erasure);
     entries.extend(stores(state, erasure));
@@ -126,7 +126,7 @@ fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
     entries
 }
 
-/// A failover to a replica that was behind can undo an erasure.
+/// Whether erased data has reappeared on a group. A failover to a replica that was behind can undo an erasure.
 fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
     state.findings.values().any(|finding| {
         let is_open = finding.closed.is_none() && finding.rule == Rule::Unknown;
@@ -236,7 +236,7 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
     }
 }
 
-/// What has left the fleet, and the tenants that cannot be traced.
+/// The entries for data that has left the fleet, and for tenants that cannot be traced.
 fn outside_the_fleet(family: &Family) -> Vec<Entry> {
     let prefix = |masked: bool| if masked { "masked " } else { "" };
     let mut lines = Vec::new();
@@ -281,7 +281,7 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// A WAL archive holds all tenants of its group, under one passphrase.
+/// The entries for WAL archives. An archive holds all tenants of its group under one passphrase, so it can only expire.
 fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let mut entries = Vec::new();
     let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
@@ -319,6 +319,7 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
     entries
 }
 
+/// When an archive stops holding data from before `cutoff`.
 /// pgBackRest drops a full backup once a later one is as old as the window.
 fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
     let group = state.groups.get(&archive.at.group).filter(|group| !group.fenced)?;

@@ -5,21 +5,22 @@ use std::collections::BTreeSet;
 use super::Rule;
 use crate::ids::TenantId;
 
-/// What a round could judge.
+/// What one round of checks covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCoverage {
-    /// Not all that was found is told, and nothing says of which rule and tenant.
+    /// The report omits some findings, without saying for which rule and tenant.
     pub truncated: bool,
-    /// Tenants that a step was at work on: what is seen of them is half done.
+    /// Tenants on which a step was running, so that the round saw them half changed.
     pub half_done: BTreeSet<TenantId>,
-    /// Databases that were looked into.
+    /// The tenants whose database the round connected to and checked.
     pub inside: BTreeSet<TenantId>,
-    /// Tenants whose probe came to a verdict.
+    /// Tenants whose probe had a definite result.
     pub probed: BTreeSet<TenantId>,
 }
 
 impl CheckCoverage {
-    /// Whether a finding that was open and is not found now is gone. Whoever is not here any more has none.
+    /// Whether an open finding that this round did not find again is closed.
+    /// A tenant that has left the group has no findings.
     pub fn closes(&self, rule: Rule, tenant: Option<&TenantId>, subject: &str, is_here: bool) -> bool {
         if self.truncated {
             return false;
@@ -38,7 +39,7 @@ impl CheckCoverage {
     }
 }
 
-/// The subject of what only a look into the tenant's own database can tell.
+/// Builds the subject of a finding that only a check inside the tenant's database can detect.
 pub fn inside(tenant: &TenantId, what: &str) -> String {
     format!("{tenant}: {what}")
 }
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_looked_at_is_gone() {
+    fn a_finding_closes_only_if_the_round_covered_it() {
         let [one, two] = [1, 2].map(TenantId::from_random);
         let scope = CheckCoverage {
             inside: [one.clone()].into(),
@@ -64,9 +65,9 @@ mod tests {
         let extension = |of: &TenantId| inside(of, "extension dblink");
         assert!(closes(Rule::Grant, &one, "CONNECT") && closes(Rule::Grant, &two, "CONNECT"));
         assert!(closes(Rule::Object, &one, &extension(&one)));
-        assert!(!closes(Rule::Object, &two, &extension(&two)), "nobody looked into it");
+        assert!(!closes(Rule::Object, &two, &extension(&two)), "its database was not checked");
         assert!(!closes(Rule::Leak, &one, "open") && closes(Rule::Leak, &two, "open"));
-        assert!(scope.closes(Rule::Leak, Some(&one), "open", false), "who left has none");
+        assert!(scope.closes(Rule::Leak, Some(&one), "open", false), "the tenant has left the group");
         assert!(scope.closes(Rule::Hba, None, "open", true));
         let half = CheckCoverage { half_done: [two.clone()].into(), ..scope.clone() };
         assert!(!half.closes(Rule::Grant, Some(&two), "CONNECT", true));

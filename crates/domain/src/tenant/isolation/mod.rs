@@ -1,11 +1,11 @@
 //! Findings of the isolation checks that agents run on their instances.
 //!
-//! A finding is one violation on one instance. It opens and closes, and keeps its id for as long as the violation could
-//! return.
+//! A finding is one violation on one instance. It opens and closes, and has the same id each time the violation
+//! returns.
 //!
 //! ```text
-//! agent: a round of the audit ─► what is found now ─► delta (to what State holds) ─► ReportFindings ─► State
-//!                                                     nothing new: nothing is proposed
+//! agent: a round of checks ─► current findings ─► delta (against State) ─► ReportFindings ─► State
+//!                                                no difference: nothing is proposed
 //! ```
 
 mod coverage;
@@ -28,20 +28,20 @@ use crate::machine::frozen_text::MORE_FINDINGS;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// One thing that must not be, on one instance.
+/// One violation of a rule on one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Finding {
     pub id: FindingId,
     pub rule: Rule,
-    /// Whose instance it is.
+    /// The instance's agent.
     pub agent: Name,
     pub group: Name,
-    /// Whose wall it breaks; none when it is the instance's own.
+    /// The tenant whose isolation it breaks. `None` if it concerns the whole instance.
     pub tenant: Option<TenantId>,
-    /// What it is, by names that stay the same from round to round.
+    /// The object that violates the rule, named in a way that stays the same from round to round.
     pub subject: String,
-    /// What else is known of it.
+    /// Further information about it.
     pub detail: String,
     pub opened: Stamp,
     pub closed: Option<Stamp>,
@@ -50,7 +50,7 @@ pub struct Finding {
     pub modified: Revision,
 }
 
-/// What a round of an audit found.
+/// A violation that a round of checks found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObservedFinding {
@@ -60,9 +60,9 @@ pub struct ObservedFinding {
     pub detail: String,
 }
 
-/// Findings of one instance that may be open at once; an agent tells the worst of them first.
+/// The most findings of one instance that may be open at once. An agent reports the most severe first.
 pub const OPEN_MAX: usize = 500;
-/// Closed findings that stay in State; the audit log keeps all.
+/// The most closed findings that stay in State. The audit log keeps all of them.
 pub const CLOSED_MAX: usize = 1_000;
 /// The longest subject, in bytes.
 pub const SUBJECT_BYTES_MAX: usize = 240;
@@ -70,7 +70,7 @@ pub const SUBJECT_BYTES_MAX: usize = 240;
 pub const DETAIL_BYTES_MAX: usize = 240;
 
 impl ObservedFinding {
-    /// The id that it has on an agent's instance, whenever it is found there.
+    /// Its id on an agent's instance, which is the same each time it is found there.
     pub fn id(&self, agent: &Name) -> FindingId {
         let parts =
             [agent.as_str().as_bytes(), b"\0", self.rule.code().as_bytes(), b"\0", self.subject.as_bytes()];
@@ -80,7 +80,7 @@ impl ObservedFinding {
         FindingId::from_random(u64::from_be_bytes(first))
     }
 
-    /// Stands for findings of a rule about a tenant that are not told.
+    /// A placeholder for the findings of a rule about a tenant that are not reported singly.
     pub fn more(rule: Rule, tenant: Option<TenantId>) -> ObservedFinding {
         let of = tenant.as_ref().map(|tenant| format!(", of {tenant}"));
         ObservedFinding {
@@ -91,24 +91,25 @@ impl ObservedFinding {
         }
     }
 
-    /// Whether it says that not all is told of what a rule finds about a tenant: what is missing there may be there still.
+    /// Whether this is the placeholder for that rule and tenant. If so, findings that the report omits may still exist.
     pub fn hides(&self, rule: Rule, tenant: Option<&TenantId>) -> bool {
         self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE_FINDINGS)
     }
 
-    /// Whether it keeps a tenant of this instance from being let in: its own wall is broken, or one that is everybody's.
+    /// Whether it prevents admitting a tenant of this instance, by breaking that tenant's isolation or the whole
+    /// instance's.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         bars(self.rule, self.tenant.as_ref(), tenant)
     }
 }
 
 impl Finding {
-    /// Whether it is there now, as far as is known.
+    /// Whether it has not been closed.
     pub fn is_open(&self) -> bool {
         self.closed.is_none()
     }
 
-    /// Whether it keeps a tenant of this instance from being let in.
+    /// Whether it prevents admitting a tenant of this instance.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         self.is_open() && bars(self.rule, self.tenant.as_ref(), tenant)
     }
@@ -121,7 +122,7 @@ fn bars(rule: Rule, of: Option<&TenantId>, tenant: &TenantId) -> bool {
     }
 }
 
-/// The first open finding that keeps a tenant from being let in where it is placed.
+/// The first open finding that prevents admitting a tenant on its current group.
 pub fn bar<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a Finding> {
     let placed = &state.tenants.get(tenant)?.placement.group;
     let here = state.findings.values().filter(|finding| &finding.group == placed);

@@ -6,12 +6,13 @@ use super::Rule;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The capability of a server whose `pg_stat_ssl` describes its clients. A proxy that ends TLS hides that.
+/// The capability of a server whose `pg_stat_ssl` describes its clients.
+/// Behind a proxy that terminates TLS, it does not.
 pub const SEES_TLS: &str = "sees_tls";
 
 /// What the check of a rule needs beyond the catalogs that every account can read.
 enum Need {
-    /// The server's files and settings, which only the agent of an own group manages.
+    /// The server's files and settings, which an agent can read only in a Reeve-managed group.
     Host,
     Capability(&'static str),
 }
@@ -54,7 +55,7 @@ pub fn not_checked_with(has: impl Fn(&str) -> bool) -> Vec<NotChecked> {
     unmet.map(|&(rule, _, reason)| NotChecked { rule, reason }).collect()
 }
 
-/// The rules that are not checked in a group. An own group has none.
+/// The rules that are not checked in a group. A Reeve-managed group has none.
 pub fn not_checked(state: &State, group: &Name) -> Vec<NotChecked> {
     if !state.is_external(group) {
         return Vec::new();

@@ -15,7 +15,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
 use crate::values::Name;
 
-/// An agent's word on what is found now and was not, and on what is gone. Saying it again changes nothing.
+/// An agent's report of new findings and of those that are gone. Repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportFindings {
@@ -25,7 +25,7 @@ pub struct ReportFindings {
 }
 
 impl ReportFindings {
-    /// What it says, in a line for the audit log: as much as fits.
+    /// One line for the audit log, cut to fit.
     pub fn summary(&self) -> String {
         let opened = self.opened.iter().map(|found| {
             let id = found.id(&self.agent);
@@ -37,7 +37,7 @@ impl ReportFindings {
     }
 }
 
-/// What of a round State does not know yet; none when it knows all.
+/// The differences between a round's findings and those in State. `None` if there are none.
 pub fn delta(
     state: &State,
     agent: &Name,
@@ -69,7 +69,7 @@ pub fn delta(
     (!order.opened.is_empty() || !order.closed.is_empty()).then_some(order)
 }
 
-/// Opens and closes findings of the group whose primary the agent is.
+/// Opens and closes a group's findings, as reported by its primary.
 pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Change, Refusal> {
     check(state, &order)?;
     let Some(group) = state.group_of_agent(&order.agent) else {
@@ -148,14 +148,15 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
     }
 }
 
-/// The open findings of an agent's group. Those of a former primary stay open until the new one has checked the same.
+/// The open findings of an agent's group. A former primary's findings stay open until the new one has checked them.
 fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Finding> {
     let group = state.group_of_agent(agent).map(|group| &group.name);
     let all = state.findings.values();
     all.filter(move |finding| finding.is_open() && Some(&finding.group) == group)
 }
 
-/// Whether it says that somebody is unknown whom State knows on this very instance: the agent had not heard yet.
+/// Whether a finding reports an orphan that belongs to a tenant of this group.
+/// The agent had not learned of the tenant yet.
 fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let known = found.tenant.as_ref().and_then(|id| state.tenants.get(id));
     found.rule == Rule::Unknown
@@ -181,7 +182,7 @@ fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
         && kept.any(|kept| Some(kept.name.as_str()) == name && Some(&kept.group) == here)
 }
 
-/// Closed findings beyond the limit leave, the oldest first.
+/// Removes the oldest closed findings beyond the limit.
 fn forget_oldest(state: &mut State) {
     let closed = |f: &Finding| f.closed.map(|at| (at, f.id.clone()));
     let mut all: Vec<_> = state.findings.values().filter_map(closed).collect();

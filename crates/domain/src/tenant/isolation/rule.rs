@@ -4,38 +4,38 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One thing that an audit or a probe looks for.
+/// One kind of violation that an isolation check or a probe looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Rule {
-    /// A right on a database that is not its tenant's, or everybody's.
+    /// A privilege on a database is granted to another tenant's role, or to PUBLIC.
     Grant,
-    /// A tenant's role is a member of what is not the tenant's.
+    /// A tenant's role is a member of a role that is not the tenant's.
     Membership,
-    /// A role that may do more than roles may.
+    /// A role has an attribute that it must not have.
     Attribute,
     /// An object in a tenant's database names another tenant's role.
     Reference,
-    /// A role or database that nobody knows, or that is not whose it should be.
+    /// A role or database is unknown to the registry, or has the wrong owner.
     Unknown,
-    /// Somebody is in a database that is not theirs.
+    /// A role has a session in a database that is not its tenant's.
     Session,
-    /// Somebody is connected without TLS.
+    /// A session does not use TLS.
     Clear,
-    /// pg_hba.conf lets in what it must not, or is not what was written.
+    /// `pg_hba.conf` admits connections that it must not, or differs from what the agent wrote.
     Hba,
-    /// A setting that sticks to a role or database.
+    /// A role or database has a setting of its own that Reeve did not set.
     RoleSetting,
-    /// A login that should not be one, or that is not protected.
+    /// A role can log in although it should not, or its login is not protected.
     Login,
-    /// A password that the registry did not give.
+    /// A role has a password that the registry did not issue.
     Password,
-    /// The server runs by other settings than it was given.
+    /// The server runs with other settings than it was given.
     Setting,
-    /// Something inside a database, or shared by all of them, that opens a way.
+    /// An object inside a database, or shared by all of them, offers a way to reach another tenant.
     Object,
-    /// A probe came through where it must be turned away.
+    /// A probe succeeded where it must be refused.
     Leak,
-    /// Probes could neither come through nor be turned away, time after time.
+    /// Probes have repeatedly been inconclusive: they neither succeeded nor were refused.
     Unproved,
     /// On an external server, tenants' logins can connect to a database that Reeve did not create.
     ForeignDatabase,
@@ -43,17 +43,17 @@ pub enum Rule {
     OpenServer,
 }
 
-/// How bad it is.
+/// The severity of a finding or an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Somebody may read or write what is not theirs.
+    /// A role can read or write another tenant's data.
     Critical,
-    /// One wall of two is weaker than it should be.
+    /// One of two layers of isolation is weaker than it should be.
     Warning,
 }
 
 impl Severity {
-    /// The word operators read.
+    /// The severity as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
@@ -84,7 +84,7 @@ impl Rule {
         Rule::Unproved,
     ];
 
-    /// "F1" to "F15" of the audit, "P1" and "P2" of the prober: stable, in findings, metrics and runbooks.
+    /// Its stable code in findings, metrics and runbooks: "F1" to "F15" for checks, "P1" and "P2" for probes.
     pub fn code(self) -> &'static str {
         match self {
             Rule::Grant => "F1",
@@ -130,12 +130,12 @@ impl Rule {
         }
     }
 
-    /// The rule of a code.
+    /// The rule with this code.
     pub fn parse(code: &str) -> Option<Rule> {
         Rule::ALL.into_iter().find(|rule| rule.code() == code)
     }
 
-    /// How bad it is when it is broken.
+    /// The severity of a violation.
     pub fn severity(self) -> Severity {
         match self {
             Rule::Grant

@@ -8,7 +8,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::{Status, Tenant};
 
-/// An order to look at a tenant's walls.
+/// Starts a check of one tenant's isolation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scan {
@@ -36,7 +36,7 @@ pub fn scan(state: &mut State, at: Stamp, actor: &str, order: Scan) -> Result<Ch
     operation::open(state, at, actor, opening)
 }
 
-/// It has its tenant now, if there is something to look at.
+/// Gives the tenant to the operation, if the tenant is active or suspended.
 pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be scanned"));

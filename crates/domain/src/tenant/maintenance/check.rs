@@ -15,7 +15,8 @@ const NOT_CHECKED: &str = "NOT_CHECKED";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Pending,
-    /// A member has no result that answers the request, as after a restart of its agent. Request the check again.
+    /// A member has no result for the request, for example after its agent restarted.
+    /// The check must be requested again.
     Lost,
     Ended(TenantResult),
 }
@@ -29,7 +30,8 @@ enum Answer {
     NotChecked(String),
 }
 
-/// The verdict on the check that was `requested`. `is_unanswered` says whether a member's report lacks that request yet.
+/// The verdict on the check requested at `requested`.
+/// `is_unanswered` tests whether a member's report predates the request.
 pub fn verdict(
     state: &State,
     tenant: &Tenant,

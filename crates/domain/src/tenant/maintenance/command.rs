@@ -50,13 +50,13 @@ pub struct Manage {
     pub only_tenant: Option<TenantId>,
 }
 
-/// The controller's command to begin with a waiting tenant.
+/// The controller's command to start maintaining a waiting tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Begin {
     pub id: MaintenanceId,
     pub tenant: TenantId,
-    /// A check does not use it.
+    /// The id for the tenant's operation. An integrity check has no operation, and ignores it.
     pub operation: OperationId,
 }
 
@@ -154,7 +154,7 @@ fn changed(id: &MaintenanceId, only_tenant: Option<&TenantId>) -> Change {
     Change { tenant: only_tenant.cloned(), ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
 }
 
-/// A tenant that cannot be maintained fails at once. If that is every tenant, the run is refused.
+/// Starts a run. A tenant that cannot be maintained fails at once; if none can be, the run is refused.
 fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     if state.maintenance.contains_key(&order.id) {
         return Err(Refusal::AlreadyExists(format!("maintenance run {}", order.id)));
@@ -198,7 +198,7 @@ fn cancel(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusa
     let operations: Vec<OperationId> = run.running.values().flatten().cloned().collect();
     edit(state, at, &order.id, Run::stop);
     for operation in operations {
-        // Cancelling one frees a slot, which can end another that was queued.
+        // Cancelling one operation frees a slot, which may have ended another that was queued.
         if state.operations.get(&operation).is_some_and(|known| !known.has_ended()) {
             let reason = format!("maintenance run {} was cancelled", order.id);
             operation::cancel(state, at, Cancel { operation, reason })?;

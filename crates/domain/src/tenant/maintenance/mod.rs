@@ -5,7 +5,7 @@
 //!    ▲◄──(another operation needed the database)──┘            │
 //!    └◄──────────────(a retry, unless it is done)──────────────┘
 //! ```
-//! Each tenant gets one background operation, except in a check, which the members' integrity checks carry out.
+//! Each tenant gets one background operation. A check is the exception: the members' integrity checks carry it out.
 
 pub mod check;
 mod command;
@@ -23,16 +23,16 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::schema::migration::migrate::LockLimits;
 
-/// Tenants of one run.
+/// The most tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
-/// Tenants at once on one group. One of the server's slots for shared operations is left to backups.
+/// The most tenants that are maintained at once on one group. One slot for shared operations is left to backups.
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
-/// What confirms a job that blocks the application.
+/// The text that must be typed to confirm a job that blocks the application.
 pub const CONFIRMATION: &str = "full";
-/// What the resources of its audit records begin with. The run's id follows.
+/// The prefix of this module's resource names in audit records. The run's id follows.
 pub(crate) const RESOURCE_PREFIX: &str = "maintenance/";
 const OPEN_MAX: usize = 64;
-/// Ended runs that stay in State.
+/// The most ended runs that stay in State.
 const ENDED_MAX: usize = 50;
 const DETAIL_BYTES_MAX: usize = 800;
 
@@ -55,7 +55,7 @@ pub struct Job {
     pub full: bool,
     /// A vacuum also analyzes.
     pub analyze: bool,
-    /// As the user typed them. Empty: all.
+    /// The tables, as the user typed them. Empty: all.
     pub tables: Vec<String>,
     pub cost_delay_ms: u32,
     pub locks: LockLimits,
@@ -69,14 +69,14 @@ pub struct Run {
     pub job: Job,
     pub per_group: u32,
     pub waiting: OrdSet<TenantId>,
-    /// With the operation, which a check does not have.
+    /// The tenants being maintained, each with its operation. A check has no operation.
     pub running: OrdMap<TenantId, Option<OperationId>>,
     pub results: OrdMap<TenantId, TenantResult>,
     /// How many of its tenants have been deleted since it started.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: u32,
-    /// What an operation that gave way has left in a tenant's database. It becomes part of the tenant's result, unless
-    /// a later operation has dealt with it.
+    /// Warnings about what a preempted operation left in a tenant's database. Each becomes part of the tenant's result,
+    /// unless a later operation cleans it up.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub warnings: OrdMap<TenantId, String>,
     /// It was cancelled, and has not been retried since.
@@ -220,7 +220,7 @@ fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&m
     }
 }
 
-/// Keeps only the count of a deleted tenant, because its results name its tables.
+/// Removes a deleted tenant from all runs, because its results name its tables. Only a count is kept.
 pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
     let runs = state.maintenance.values().filter(|run| run.has(tenant));
     for id in runs.map(|run| run.id.clone()).collect::<Vec<_>>() {

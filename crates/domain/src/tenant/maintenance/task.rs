@@ -12,7 +12,7 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// Invalid indexes that a database may have before a reindex.
+/// The most invalid indexes that a database may have before a reindex.
 pub const INVALID_INDEXES_MAX: usize = 10_000;
 
 /// The task of the operation.
@@ -29,7 +29,7 @@ pub struct Maintain {
 }
 
 impl Maintain {
-    /// It runs in the background, so that a migration, a move or a restore does not wait for it.
+    /// Starts the operation with background priority, so that a migration, a move or a restore does not wait for it.
     pub(super) fn start(
         state: &mut State,
         at: Stamp,
@@ -88,7 +88,7 @@ impl Workflow for Maintain {
             let proof = operation.steps.iter().flat_map(|step| &step.proof);
             let mut proof: Vec<&str> = proof.map(String::as_str).collect();
             if self.invalid_before.is_some() {
-                // This operation has dropped the earlier leftovers, or names them itself.
+                // This operation has either dropped the earlier leftovers, or reports them itself.
                 run.warnings.remove(tenant);
             }
             if operation.status != Status::Done {

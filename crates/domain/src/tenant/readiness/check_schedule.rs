@@ -1,21 +1,21 @@
 //! How many tenants an agent probes and checks in each round, and how long a result stays valid.
 
-/// A try, and a round of the audit, older than this prove nothing any more.
+/// How long the result of a login probe, or of a round of isolation checks, stays valid.
 pub const PROVED_MS: u64 = 180_000;
-/// Nor does a look of the audit into a database: these take longer.
+/// How long the result of an isolation check inside a database stays valid. It is longer because these checks are slow.
 pub const AUDITED_MS: u64 = 1_200_000;
-/// Up to so many tenants a round does more the more there are. What it costs is bounded: with more, a turn takes longer.
+/// The number of tenants at which a round stops growing, which bounds its cost. With more, a full cycle takes longer.
 const RENEWED_MAX: usize = 1_000;
-/// A turn may end so much later than it should: there is no longer time between two rounds.
+/// How late a cycle may finish. It is the longest interval between two rounds.
 const LATE_MS: u64 = 60_000;
 
-/// How many have their turn in each round, at least, so that everybody's proof is renewed while it counts.
+/// How many tenants each round must cover, so that every result is renewed before it expires.
 pub fn due(tenants: usize, every_ms: u64, proof_ms: u64) -> usize {
     let rounds = proof_ms.saturating_sub(LATE_MS) / every_ms.max(1);
     tenants.min(RENEWED_MAX).div_ceil(rounds.max(1) as usize)
 }
 
-/// How long a proof counts where so many have their turn: as long again for every further thousand.
+/// How long a result stays valid on an instance with this many tenants: `proof_ms` for every thousand, rounded up.
 pub(crate) fn counts_for_ms(proof_ms: u64, tenants: usize) -> u64 {
     proof_ms * tenants.div_ceil(RENEWED_MAX).max(1) as u64
 }
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_proof_is_renewed_while_it_counts_and_a_round_does_no_more_than_for_a_thousand() {
+    fn results_are_renewed_before_they_expire_and_rounds_stay_bounded() {
         for proof_ms in [PROVED_MS, AUDITED_MS] {
             for every_ms in (1..=60).map(|s| s * 1_000) {
                 let most = due(RENEWED_MAX, every_ms, proof_ms);
@@ -33,16 +33,16 @@ mod tests {
                     let many = due(tenants, every_ms, proof_ms);
                     assert!((1..=most).contains(&many), "{many} of {tenants}");
                     let cycle_ms = tenants.div_ceil(many) as u64 * every_ms;
-                    // The next round may be just over when it is asked.
+                    // In the worst case, a result is read one round after its cycle has ended.
                     let (age_ms, counts_ms) = (cycle_ms + every_ms, counts_for_ms(proof_ms, tenants));
                     assert!(
                         age_ms <= counts_ms,
-                        "{tenants} tenants, a round every {every_ms} ms: {age_ms} ms old, and {counts_ms} count"
+                        "{tenants} tenants, a round every {every_ms} ms: {age_ms} ms old, but valid for {counts_ms} ms"
                     );
                 }
             }
         }
-        assert_eq!(counts_for_ms(PROVED_MS, 1_000), PROVED_MS, "nobody waits longer before");
+        assert_eq!(counts_for_ms(PROVED_MS, 1_000), PROVED_MS, "the validity grows only above 1,000 tenants");
         assert_eq!(due(1_000, 10_000, PROVED_MS), 84);
     }
 }

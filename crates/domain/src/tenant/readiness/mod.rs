@@ -12,18 +12,19 @@ use crate::machine::state::{Change, State};
 use crate::tenant::Status;
 use crate::values::Name;
 
-/// Why a service would not come in.
+/// Why a tenant is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// Nobody answers at the door, or not in time.
+    /// The server does not answer, or not in time.
     Unreachable,
-    /// The door is shut: by rule, by right, by password.
+    /// The server refuses the login, because of an HBA rule, a privilege or the password.
     TurnedAway,
-    /// As many are in as may be.
+    /// The connection limit is reached.
     Full,
-    /// The database has another schema version than the registry says.
+    /// The database's schema version differs from the registry's.
     Schema,
-    /// The instance has obeyed a later epoch than the registry's: it was led elsewhere, or the registry has forgotten.
+    /// The instance has seen a later epoch than the registry's.
+    /// Another registry has controlled it, or this one was restored.
     Epoch,
 }
 
@@ -48,7 +49,7 @@ impl Cause {
     }
 }
 
-/// A tenant whose services would not come in.
+/// Why a tenant's services cannot connect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unready {
@@ -57,45 +58,45 @@ pub struct Unready {
     pub detail: String,
 }
 
-/// What a try came to.
+/// The result of a login probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// In over TLS, as itself; the schema version that it found there, if it may know.
+    /// The login succeeded, over TLS and as the tenant's role. It has the schema version, if the role may read that.
     In {
         schema_version: Option<u32>,
     },
     Not(Cause, String),
 }
 
-/// A transition of one tenant.
+/// A change in one tenant's readiness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReadinessChange {
     pub tenant: TenantId,
-    /// Unset: it is ready.
+    /// `None`: the tenant is ready.
     pub cause: Option<Cause>,
     pub detail: String,
 }
 
-/// An agent's word on who became ready, and who is not any more.
+/// An agent's report of the tenants that became ready or not ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportReadiness {
     pub agent: Name,
-    /// Of its group, when it was said.
+    /// The group's epoch at the time of the report.
     pub epoch: Epoch,
     pub turned: Vec<ReadinessChange>,
 }
 
-/// Tenants that one report may name; the others come with the next one.
+/// The most tenants that one report may name. The rest go into the next report.
 pub const TURNED_MAX: usize = 500;
 /// The longest detail kept.
 pub const DETAIL_BYTES_MAX: usize = 200;
-/// The longest line that the audit log has of one report: as many tenants as one may name have room.
+/// The longest audit summary of one report. It is enough for [`TURNED_MAX`] tenants.
 const SUMMARY_BYTES_MAX: usize = 10_000;
 
 impl ReportReadiness {
-    /// What it says, in a line for the audit log: who became what. It names all of them, for as long as there is room.
+    /// One line for the audit log, with each tenant's new readiness, cut to fit.
     pub fn summary(&self) -> String {
         let mut by_label: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
         for turned in &self.turned {
@@ -120,10 +121,10 @@ impl ReportReadiness {
     }
 }
 
-/// What of an agent's tries State does not know yet; none when it knows all. Only transitions are written down.
+/// The changes of readiness between an agent's probes and State. `None` if there are none.
 ///
-/// `held`: the latest epoch that the agent has obeyed. An earlier one than its group's is usual: it hears the next one
-/// with its next order.
+/// `held` is the latest epoch that the agent has seen. It is normal for that to be below the group's, because the agent
+/// learns a new epoch with its next order.
 pub fn delta(
     state: &State,
     agent: &Name,
@@ -134,7 +135,7 @@ pub fn delta(
     let turned = tried.into_iter().filter_map(|(id, tried)| {
         let tenant = state.tenants.get(&id)?;
         let is_here = tenant.placement.group == group.name;
-        // While something is done to it nobody needs to come in.
+        // Readiness applies only to active tenants that are placed on this group.
         if !is_here || tenant.status != Status::Active {
             return None;
         }
@@ -177,7 +178,7 @@ pub fn delta(
     (!turned.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, turned })
 }
 
-/// Writes transitions down. What is said again, or of a tenant that is not there, changes nothing.
+/// Stores changes of readiness. A repeated change, or one for a tenant that is not on the group, has no effect.
 pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Change, Refusal> {
     if order.turned.len() > TURNED_MAX {
         let why = format!("has {}; at most {TURNED_MAX} are allowed", order.turned.len());

@@ -46,7 +46,8 @@ pub enum Rule {
     Shift {
         days: u32,
         by: Option<String>,
-        /// Leaves placeholders such as 9999-12-31 unchanged, so that no date moves outside the range that drivers can read.
+        /// Leaves placeholders such as 9999-12-31 unchanged, so that no date moves outside the range that drivers can
+        /// read.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         bounded: bool,
     },
@@ -81,7 +82,8 @@ pub enum Fake {
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
     ///
-    /// Every setting uses a field that release 0.2 knows, so that release refuses a newer rule instead of ignoring a part.
+    /// Every setting uses a field that release 0.2 knows, so that release refuses a newer rule instead of ignoring a
+    /// part.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {

@@ -1,4 +1,4 @@
-//! Carries out the controller's moves, and counts each migration that ends.
+//! Applies the controller's decisions about a rollout, and counts each migration that ends.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::{self, HALF_APPLIED, Migrate};
 use crate::schema::migration::{clip, versions};
 
-/// A migration that could not start.
+/// The failure code of a migration that could not start.
 const REFUSED: &str = "NOT_POSSIBLE_ANY_MORE";
 const DETAIL_BYTES_MAX: usize = 1_000;
 
@@ -86,7 +86,7 @@ fn start_migration(
     let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
-    // A backup that is running is waited for, and people's operations go first.
+    // As a background operation, it waits for a running backup and for operations that people requested.
     let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
     let mut started = state.clone();
     match migrate::start(&mut started, at, &rollout.actor, operation, id.clone(), migrate, scheduling) {
@@ -108,7 +108,7 @@ fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
         Some(wave) if wave <= rollout.wave => return Change::none(),
         Some(wave) => {
             rollout.wave = wave;
-            // A rollback is not held up.
+            // A rollback has no soak time.
             rollout.wave_opens = at.plus_millis(if rollout.is_rolling_back { 0 } else { rollout.soak_ms });
             rollout.progressed = rollout.wave_opens;
         }
@@ -131,7 +131,7 @@ pub(in crate::schema::migration) fn migration_ended(
         return;
     };
     let tenant = &operation.tenant;
-    // One that was still running when the rollback began says nothing about the rollback.
+    // A forward migration that was still running when the rollback began does not count for the rollback.
     let is_current = Migrate::of(operation).is_some_and(|migrate| migrate.target == rollout.goal(tenant));
     let step = format!("{}: ", migrate::goal(state, &rollout.channel).as_str());
     let detail = operation.detail.trim_start_matches(&step);
@@ -152,7 +152,7 @@ pub(in crate::schema::migration) fn migration_ended(
 }
 
 impl Rollout {
-    /// Pauses the rollout if the tenant is a canary, or one too many.
+    /// Records a failure, and pauses the rollout if the tenant is a canary or the failure budget is exceeded.
     fn record_failure(
         &mut self,
         state: &State,

@@ -24,7 +24,7 @@ pub struct Exec {
     /// The template's dump, which a new version needs.
     pub template: Option<File>,
     pub jobs: u32,
-    /// When it resumes: failed tenants are left out.
+    /// When resuming a rollout, skip the tenants that failed.
     pub skip_failed: bool,
 }
 
@@ -47,7 +47,7 @@ pub(in crate::schema::migration) fn exec(
         Some(open) => resume(state, at, actor, &open, &start, skip_failed)?,
         None => {
             let id = start.id.clone();
-            // A name such as `v2` could be read as a number.
+            // Leave the version empty, which means the newest: a name such as `v2` could be read as a number.
             let version = String::new();
             super::start(state, at, actor, Start { version, ..start })?;
             super::find(state, id.as_str())?.clone()
@@ -58,7 +58,7 @@ pub(in crate::schema::migration) fn exec(
     Ok((rollout.store(state), id))
 }
 
-/// An aborted version's template may hold a migration that the caller's code no longer has.
+/// Refuses to reuse an aborted version, whose template may hold a migration that the caller's code no longer has.
 fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
     let is_aborted = |latest: &Rollout| {
         latest.status == Status::Aborted && code_migrations::base(state, &start.channel) != Some(latest.to)
@@ -102,6 +102,7 @@ impl Rollout {
         waves().any(|wave| wave.failed > 0) && waves().all(|wave| wave.done == 0)
     }
 
+    /// Handles a caller that has disconnected.
     /// No tenant has failed, but none can be migrated until the command is run again.
     pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
         if self.status == Status::Running && operation.actor == self.actor {

@@ -28,7 +28,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether tenants are migrated after it.
+    /// Whether this action makes the rollout migrate tenants.
     pub fn migrates(self) -> bool {
         match self {
             Action::Pause | Action::Abort => false,
@@ -47,7 +47,7 @@ impl Action {
     }
 }
 
-/// Migrations that are running go on in every case.
+/// Applies an operator's order. Migrations that are already running always continue.
 pub(in crate::schema::migration) fn manage(
     state: &mut State,
     at: Stamp,
@@ -121,14 +121,14 @@ fn roll_back(state: &State, at: Stamp, rollout: &mut Rollout) -> Result<(), Refu
     Ok(())
 }
 
-/// Also ends the soak time.
+/// Sets the rollout running, and ends its soak time.
 fn run(rollout: &mut Rollout, at: Stamp) {
     rollout.status = Status::Running;
     rollout.detail.clear();
     (rollout.progressed, rollout.wave_opens) = (at, at);
 }
 
-/// A push has replaced a channel's last versions, so that it may have fewer than its open rollout goes to.
+/// Lowers an open rollout's target if a push has replaced the channel's last versions and left fewer of them.
 pub(crate) fn channel_replaced(state: &mut State, channel: &Name) {
     let newest = versions::newest(state, channel);
     if let Some(mut rollout) = super::open(state, channel).filter(|open| open.to > newest).cloned() {
@@ -137,7 +137,7 @@ pub(crate) fn channel_replaced(state: &mut State, channel: &Name) {
     }
 }
 
-/// Pauses what was running in the backup that a registry was restored from: it may have been aborted since.
+/// Pauses running rollouts after a registry restore, since they may have been aborted after the backup.
 pub(crate) fn pause_restored(state: &mut State) {
     let running = super::all(state).filter(|rollout| rollout.status == Status::Running);
     for mut rollout in running.cloned().collect::<Vec<_>>() {

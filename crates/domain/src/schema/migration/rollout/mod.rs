@@ -4,7 +4,7 @@
 //! running ◄─► paused ─► aborted        any of them ─(rollback)─► running ◄─► paused
 //!    └─► done                                                       └─► rolled back
 //! ```
-//! A rollout does not store which tenants are done. That follows from their versions, so one that is created or
+//! A rollout does not store which tenants are done. That follows from their versions, so a tenant that is created or
 //! restored meanwhile is picked up like any other.
 
 mod advance;
@@ -40,7 +40,7 @@ use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// How a rollout's resource name begins in audit records.
+/// The prefix of a rollout's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "rollout/";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct Rollout {
     pub from: u32,
     pub to: u32,
     pub selection: Selection,
-    /// Their names. The last one also takes the tenants that come later.
+    /// The waves' names. Tenants that are added later join the last wave.
     pub waves: Vec<String>,
     pub has_canary: bool,
     /// Index into `waves`.
@@ -68,7 +68,7 @@ pub struct Rollout {
     pub failures: OrdMap<TenantId, Failure>,
     /// Who or what paused it.
     pub detail: String,
-    /// When it last started or finished something; the end of the soak time while that lasts.
+    /// When it last started or finished something. During the soak time, this is the end of that time.
     pub progressed: Stamp,
     /// The current wave starts no migration before this.
     pub wave_opens: Stamp,
@@ -77,9 +77,9 @@ pub struct Rollout {
     pub actor: String,
     pub created: Stamp,
     pub ended: Option<Stamp>,
-    /// Orders the rollouts.
+    /// The revision at which it started, which orders the rollouts.
     pub started: Revision,
-    /// Set if the actor's own command migrates the tenants: how many run at once, on all instances together.
+    /// Set if the actor's own command migrates the tenants. It is how many commands run at once, across all instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<u32>,
 }
@@ -87,7 +87,7 @@ pub struct Rollout {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
     Running,
-    /// By an operator.
+    /// Paused by an operator.
     Paused,
     /// Paused by a failed canary or by its failure budget.
     Halted,
@@ -100,9 +100,9 @@ pub enum Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
-    /// Any of these; empty: any region.
+    /// The tenant must be in one of these regions. Empty: any region.
     pub regions: Vec<Name>,
-    /// All of these.
+    /// The tenant must have all of these labels.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -111,7 +111,7 @@ pub struct Selection {
 #[serde(deny_unknown_fields)]
 pub struct Member {
     pub wave: u32,
-    /// Where a rollback takes it.
+    /// The version that a rollback returns it to.
     pub from: u32,
 }
 
@@ -145,7 +145,7 @@ impl Rollout {
         }
     }
 
-    /// For an audit record. The members are left out, because they may be thousands.
+    /// The rollout's hash for an audit record. The members are left out, because there may be thousands.
     pub(crate) fn hash(&self) -> Hash {
         digest::of(&Rollout { members: OrdMap::new(), failures: OrdMap::new(), ..self.clone() })
     }

@@ -1,4 +1,4 @@
-//! Keeps the versions of a rollout that went wrong from new tenants, until a rollout of them finishes.
+//! Withholds a failed rollout's versions from new tenants, until a rollout of those versions succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::schema::code_migrations;
 use crate::schema::migration::migrate::is_in_use;
 use crate::tenant::Tenant;
 
-/// Call before the rollout is stored.
+/// Updates the channel's limit for new tenants when a rollout's status changes. Call before the rollout is stored.
 pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     let before = state.migrations.rollouts.get(&rollout.id).map(|known| known.status);
     if before == Some(rollout.status)
@@ -32,7 +32,8 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
             }
         }
         Status::Done if channel.new_tenant_limit.is_some_and(|limit| limit < rollout.to) => {
-            // A rollout to a few tenants proves too little, and so does one that skipped most as failed.
+            // Lift the limit only if this is now the most common version.
+            // A rollout that reached few tenants proves too little.
             let reached = most_common(state, rollout, |tenant| tenant.schema.applied.min(rollout.to));
             if reached.is_none_or(|reached| reached == rollout.to) {
                 let channel = Arc::make_mut(&mut channel);
@@ -45,7 +46,8 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     state.schemas.insert(rollout.channel.clone(), channel);
 }
 
-/// Among all of the channel's tenants that are not pinned. A tie goes to the later version only if the rollout was for all.
+/// The most common version among the channel's unpinned tenants. A tie goes to the later version only after a finished
+/// rollout to all tenants.
 fn most_common(state: &State, rollout: &Rollout, version: impl Fn(&Tenant) -> u32) -> Option<u32> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {

@@ -16,13 +16,13 @@ pub enum Stage {
     Running,
     Done,
     Failed,
-    /// Left alone.
+    /// Not migrated, because it is pinned.
     Pinned,
-    /// Left alone: it has a later version than the rollout's.
+    /// Not migrated, because it has a later version than the rollout's.
     Ahead,
 }
 
-/// The tenants of one wave.
+/// The tenant counts of one wave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Counts {
@@ -32,7 +32,7 @@ pub struct Counts {
     pub failed: u32,
 }
 
-/// The tenants of a rollout.
+/// The tenant counts of a rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Totals {
@@ -89,7 +89,7 @@ impl Rollout {
         self.members.get(&tenant.id).map_or(last, |member| member.wave)
     }
 
-    /// None for a tenant that it has never had to migrate.
+    /// A tenant's stage. `None` for a tenant that the rollout never had to migrate.
     pub fn stage(&self, state: &State, tenant: &Tenant) -> Option<Stage> {
         let is_member = self.members.contains_key(&tenant.id);
         let is_new = tenant.status == Status::Provisioning;

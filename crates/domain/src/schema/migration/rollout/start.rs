@@ -21,7 +21,7 @@ use crate::values::Name;
 /// How many tenants may be migrated at once on one instance.
 pub const PER_INSTANCE: RangeInclusive<u32> = 1..=64;
 const ENDED_MAX: usize = 100;
-/// Failures that are kept of a rollout that is no longer its channel's latest.
+/// The most failures that are kept for a rollout that is no longer its channel's latest.
 const OLD_FAILURES_MAX: usize = 20;
 
 /// How many tenants may fail before the rollout pauses.
@@ -126,7 +126,7 @@ pub(in crate::schema::migration) fn start(
     for (wave, (name, tenants)) in (0..).zip(division.waves) {
         rollout.waves.push(name);
         for tenant in tenants {
-            // A rollback must not take away a version that the tenant had beyond a gap.
+            // A rollback must not remove a version that the tenant had already applied after a gap.
             let from = versions::highest(state, tenant);
             rollout.members.insert(tenant.id.clone(), Member { wave, from });
         }
@@ -142,8 +142,8 @@ pub(in crate::schema::migration) fn start(
     Ok(rollout.store(state))
 }
 
-/// A rollback gives this version to new tenants. Tenants that are up to date count too, so that rolling back a few
-/// that were far behind does not take the channel back with them.
+/// The version that new tenants get after a rollback. Up-to-date tenants count too, so that rolling back a few tenants
+/// that were far behind does not take the whole channel back.
 fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {
@@ -157,7 +157,7 @@ fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     most_common.map_or(rollout.to, |(version, _)| version)
 }
 
-/// Returns the version to go to.
+/// Validates the order, and returns the target version.
 fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     let channel = versions::pushed(state, &order.channel)?;
     if state.migrations.rollouts.contains_key(&order.id) {
@@ -176,7 +176,8 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     }
 }
 
-/// Keeps the state small. Only a channel's latest rollout that migrated anything can be rolled back.
+/// Trims earlier rollouts to keep State small.
+/// Only a channel's latest rollout that migrated anything can be rolled back.
 fn retire_earlier(state: &mut State, new: &Rollout) {
     let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
     for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {

@@ -11,7 +11,7 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// Rules in one request, and waves that they may come to.
+/// The most rules in one request, and the most waves that they may produce.
 pub const WAVES_MAX: usize = 64;
 
 /// The first wave.
@@ -154,7 +154,7 @@ impl<'a> Division<'a> {
     }
 }
 
-/// A misspelt label would put every tenant into the last wave, or select none.
+/// Refuses an unknown label. A misspelt one would put every tenant into the last wave, or select none.
 pub(super) fn check_label(
     state: &State,
     field: &str,

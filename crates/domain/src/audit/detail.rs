@@ -16,7 +16,7 @@ const NOT_MASKED: &str = ", not masked";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Named(String),
-    /// It is this deleted tenant, under a new id and perhaps another slug.
+    /// It was undeleted from this tenant, and has a new id and perhaps another slug.
     Undeleted(TenantId),
 }
 

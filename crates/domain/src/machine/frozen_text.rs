@@ -5,29 +5,29 @@
 
 // Lines of a step's proof.
 
-/// Begins a line that the user must see, although the step has succeeded.
+/// The start of a line that the user must see, although the step has succeeded.
 pub const WARNING: &str = "warning: ";
-/// Begins a line about a check that was skipped. It also begins the reason why a rebalance lacks a group's figures.
+/// The start of a line about a skipped check, and of the reason why a rebalance lacks a group's figures.
 pub const NOT_CHECKED: &str = "not checked: ";
-/// Begins a line about a difference that a restore was allowed to accept.
+/// The start of a line about a difference that a restore was allowed to accept.
 pub const ACCEPTED: &str = "accepted: ";
-/// Begins a scan's line if the tenant could not connect, so that its statements were not tried.
+/// The start of a scan's line if the tenant could not connect, so that its escape attempts were not run.
 pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
-/// The only record that a leak ended a rotation's wait for clients, in a cluster older than release 0.4.
+/// Shows that a leak cut short a rotation's wait for clients. Before release 0.4, nothing else records that.
 pub const LEAKED_ROTATION: &str = "clients: leaked, nobody is waited for";
 
 // Subjects of findings. A finding's id is a hash of its subject.
 
-/// Begins the subject of a role or a database that belongs to no known tenant.
+/// The start of the subject of a role or a database that belongs to no known tenant.
 pub const ORPHANED: &str = "nobody's ";
-/// Begins the subject that stands for the findings of a rule that did not fit into a report.
+/// The start of the subject that stands for the findings of a rule that did not fit into a report.
 pub const MORE_FINDINGS: &str = "and more of them";
 
 // Commands and reports.
 
-/// Begins the reason of a replication command that only `accept_data_loss` let through.
+/// The start of the reason of a replication command that only `accept_data_loss` let through.
 pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
-/// Ends a node's report of a key file that must not be removed yet.
+/// The end of a node's report of a key file that must not be removed yet.
 pub const STILL_NEEDED: &str =
     "the node cannot start without it, so keep it until you have changed the provider";
 /// Follows a relation's name in a report of damage that can be found without `amcheck`.
@@ -42,13 +42,13 @@ pub fn session(pid: u32) -> String {
 
 // Errors that share their reason with others. The CLI chooses its advice by these parts.
 
-/// Ends the refusal of an approver.
+/// The end of the refusal of an approver.
 pub const ASK_ANOTHER_PERSON: &str = "; ask another person";
 /// Part of the refusal to give up the only healthy copy of a database.
 pub const IS_DAMAGED: &str = "is damaged";
 /// Part of the refusal of a command that needs a standby.
 pub const HAS_NO_STANDBY: &str = "has no standby";
-/// Begins the error of a store's test that failed only for WAL.
+/// The start of the error of a store's test that failed only for WAL.
 pub const CANNOT_ARCHIVE_WAL: &str = "cannot archive WAL";
 /// Part of the refusal of a workload's OIDC token.
 pub const OIDC: &str = "OIDC";

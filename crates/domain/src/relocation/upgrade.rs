@@ -1,5 +1,5 @@
-//! A major upgrade:
-//! an evacuation that checks its target, tries every tenant's load there, and then moves them in waves.
+//! Major upgrades. An upgrade is an evacuation that checks its target, test-loads every tenant there, and then moves
+//! the tenants in waves.
 
 use serde::{Deserialize, Serialize};
 

@@ -20,7 +20,7 @@ use crate::tenant::{Status, Tenant};
 
 /// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
-/// The timeout of a wait for clients that a leak has ended. It is outside [`GRACE_MS`], so no other wait has it.
+/// The timeout that marks a wait for clients as cut short by a leak. No real wait has it: it is outside [`GRACE_MS`].
 const NO_GRACE_MS: u64 = 0;
 /// The most holders that the proof names.
 const NAMED_MAX: usize = 8;

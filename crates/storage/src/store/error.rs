@@ -131,7 +131,7 @@ impl StoreError {
             object_store::Error::NotFound { path, .. } => {
                 StoreError::new(Reason::Missing, format!("{path} does not exist"))
             }
-            _ => match between(&text, "non-2xx status code: ", ":") {
+            _ => match http_status(&text) {
                 Some(status) if status.starts_with("507") => {
                     StoreError::new(Reason::Full, "the store is full")
                 }
@@ -208,6 +208,12 @@ fn readable(message: &str) -> String {
 
 fn is_local(text: &str) -> bool {
     text.contains("(os error ")
+}
+
+/// The HTTP status, which object_store gives only in an error's text.
+fn http_status(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("non-2xx status code: ")?;
+    Some(rest.split_once(':')?.0.trim())
 }
 
 /// The first error of type `E` among the causes.

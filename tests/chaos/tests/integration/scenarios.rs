@@ -54,7 +54,7 @@ async fn lossy() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn membership_change_with_leader_killed_between_steps() -> Result<()> {
+async fn membership_change_with_leader_killed_before_commit() -> Result<()> {
     scenarios::membership::leader_killed_mid_change::play().await
 }
 

@@ -1,49 +1,48 @@
-//! The leader is killed between the two steps of adding a node, and of removing one.
+//! The leader is killed before it has committed the promotion of a node, and the removal of one.
 //!
 //! The next leader finishes each change, and responses stay linearizable.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use reeve_local::{ProxyMode, until};
+use reeve_client::v1::{GetClusterRequest, node::Role};
+use reeve_local::{ProxyMode, until_precisely};
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole, SPARES, registry};
 use crate::nemesis::{play_while, registers};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A step needs a word to the others and back: they hear of the first after this time, of the second after three times
-/// it. So long that a machine which is slow to notice still strikes between the two.
-const SLOW: Duration = Duration::from_millis(200);
-/// From the word that a change begins to the leader's end: between the two.
-const INTO: Duration = Duration::from_millis(300);
-/// What a leader writes that finds a change half done.
-const FOUND_HALF_DONE: &str = "FinishJoint";
+/// The delay on every link. A commit takes twice as long, which gives the test time to notice that a change has begun.
+const DELAY: Duration = Duration::from_millis(200);
 
 pub async fn play() -> Result<()> {
     let patient = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan");
     let mut world = ChaosFleet::start(patient, 19).await?;
     let mut registers = registers(&world).await?;
     let played = play_while(&mut world, &mut registers, 19, async |world, registers| {
-        for round in 1..=SPARES {
-            let seen_before = count(world, "Promote")?;
-            world.fleet.add_node().await?;
-            kill_leader_in(world, "Promote", seen_before).await?;
+        let (mut promotions, mut removals) = (0, 0);
+        for _ in 0..SPARES {
+            let added = world.fleet.add_node().await?.id();
+            let role = kill_leader_during(world, "Promote", added).await?;
+            promotions += u32::from(role == Some(Role::Learner));
             world.fleet.wait_whole().await?;
             registers.meet(&world.fleet);
+
             let gone = world.id(NodeRole::Follower).await?;
-            let seen_before = count(world, "RemoveVoter")?;
             world.fleet.ask_to_remove(gone).await?;
-            kill_leader_in(world, "RemoveVoter", seen_before).await?;
-            let half_done = count(world, FOUND_HALF_DONE)?;
+            let role = kill_leader_during(world, "RemoveVoter", gone).await?;
+            removals += u32::from(role.is_some());
             world.fleet.forget_node(gone).await?;
             world.fleet.wait_whole().await?;
             registers.meet(&world.fleet);
-            if half_done > 0 {
-                println!("round {round}: {half_done} changes were found half done");
-                return Ok(());
+            if promotions > 0 && removals > 0 {
+                break;
             }
         }
-        ensure!(false, "no leader died between the two steps in {SPARES} rounds");
+        ensure!(
+            promotions > 0 && removals > 0,
+            "in {SPARES} rounds, only {promotions} promotions and {removals} removals were interrupted"
+        );
         Ok(())
     })
     .await?;
@@ -51,26 +50,36 @@ pub async fn play() -> Result<()> {
     world.shutdown().await
 }
 
-/// Kills the leader in the middle of the first such change after so many, lets another one lead, and starts it again.
-async fn kill_leader_in(world: &mut ChaosFleet, change: &str, seen_before: usize) -> Result<()> {
-    let dead = world.id(NodeRole::Leader).await?;
+/// Kills the leader once it has begun this change of a node, waits for another leader, and starts the old one again.
+///
+/// Returns the node's role as the old leader last saw it. Until the change is committed, that is a learner.
+async fn kill_leader_during(world: &mut ChaosFleet, change: &str, node: u64) -> Result<Option<Role>> {
+    let id = world.id(NodeRole::Leader).await?;
+    let (leader, hops) = (world.fleet.node(id)?, world.fleet.hops());
     for node in world.fleet.nodes() {
-        world.fleet.hops().set_around(&format!("n{}", node.id()), ProxyMode::Delay(SLOW));
+        hops.set_around(&format!("n{}", node.id()), ProxyMode::Delay(DELAY));
     }
-    until("the change to begin", TIMEOUT, async || Ok((count(world, change)? > seen_before).then_some(())))
-        .await?;
-    tokio::time::sleep(INTO).await;
-    world.fleet.node(dead)?.kill9()?;
-    world.fleet.hops().heal();
+    let begun = format!("{change}({node})");
+    until_precisely(&begun, TIMEOUT, async || Ok(is_logged(world, &begun)?.then_some(()))).await?;
+    // The followers can still receive the change, but the leader cannot commit it without their responses.
+    for follower in world.others(id) {
+        hops.silence(follower, id);
+    }
+    tokio::time::sleep(DELAY).await;
+    let cluster = leader.api().cluster().get_cluster(GetClusterRequest::default()).await?;
+    let role = cluster.get_ref().nodes.iter().find(|one| one.id == node).map(|one| one.role());
+    leader.kill9()?;
+    hops.heal();
     world.fleet.leader().await?;
-    world.fleet.node(dead)?.start()
+    leader.start()?;
+    Ok(role)
 }
 
-/// How often the nodes have written a word down.
-fn count(world: &ChaosFleet, needle: &str) -> Result<usize> {
-    let mut found = 0;
+fn is_logged(world: &ChaosFleet, text: &str) -> Result<bool> {
     for node in world.fleet.nodes() {
-        found += std::fs::read_to_string(node.log())?.matches(needle).count();
+        if std::fs::read_to_string(node.log())?.contains(text) {
+            return Ok(true);
+        }
     }
-    Ok(found)
+    Ok(false)
 }

@@ -40,7 +40,7 @@ impl Fatal {
     /// Logs the reason and exits with status 70, or with 75 if a restart can help.
     #[allow(
         clippy::disallowed_methods,
-        reason = "what would run on the way out could acknowledge what is not durable"
+        reason = "an orderly shutdown could acknowledge entries that are not durable"
     )]
     pub fn exit() -> Fatal {
         Fatal(Arc::new(|end, why| {
@@ -54,8 +54,8 @@ impl Fatal {
         (self.0)(ExitKind::ForGood, why);
     }
 
-    /// Reports a failed disk operation. A restart can help if only space or file descriptors ran out, because the node
-    /// then deletes its ballast and starts with no open files.
+    /// Reports a failed disk operation. If disk space or file descriptors ran out, a restart can help: a starting node
+    /// has no open files, and frees space by deleting its ballast file.
     pub fn raise_for(&self, what: &str, error: &io::Error) {
         let end = match files::is_wanting(error) {
             true => ExitKind::ForNow,

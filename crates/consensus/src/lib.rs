@@ -105,9 +105,9 @@ pub enum Unavailable {
 
 /// A handle to one node's Raft instance. Cheap to clone.
 ///
-/// The compiler proves that a future is `Send` by visiting every type that it holds, and a trait object ends that
-/// search. So the fields are behind one, and the most used methods return boxed futures, which are also compiled only
-/// once.
+/// The fields are behind a trait object to save compile time. The compiler proves that a future is `Send` by visiting
+/// every type that the future holds, and a trait object ends that search. For the same reason, the most used methods
+/// return boxed futures.
 #[derive(Clone)]
 pub struct Consensus(Handle);
 
@@ -182,8 +182,8 @@ const SNAPSHOT_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 
 impl Consensus {
-    /// Creates a node's data directory before its first start. If the directory is missing later, it was lost, and the
-    /// node must not vote because it may have voted before.
+    /// Creates a node's data directory before its first start. A later start never creates it: a node that has lost its
+    /// directory has forgotten its votes, and must not vote again.
     pub fn make_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         data_dir::make(data_dir, cluster, node_id)
     }
@@ -333,7 +333,7 @@ impl Consensus {
         let (stop, fatal) = (self.0.stop.clone(), self.0.fatal.clone());
         runtime::spawn(self.0.tasks.track_future(async move {
             let done = AssertUnwindSafe(stop.run_until_cancelled(task)).catch_unwind().await;
-            // Without this task the node could stay leader but neglect some of a leader's duties.
+            // A panic is fatal, because the node could otherwise stay leader with one of its background tasks missing.
             if done.is_err() && !stop.is_cancelled() {
                 fatal.raise("a Raft task panicked");
             }
@@ -357,7 +357,7 @@ impl Consensus {
         self.0.leadership.clone()
     }
 
-    /// Whether this node believes that it leads. A write or a read round confirms it.
+    /// Whether this node considers itself the leader. Only a write or a ReadIndex round can confirm that.
     pub fn is_leader(&self) -> bool {
         self.0.leadership.borrow().leader == Some(self.0.settings.node_id)
     }

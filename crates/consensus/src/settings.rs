@@ -47,7 +47,7 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, openraft::ConfigErro
         election_timeout_min: election_min_ms,
         election_timeout_max: election_max_ms,
         enable_pre_vote: Some(true),
-        // Without it an old leader that reaches one node only keeps its lease for ever.
+        // Without this probe, a former leader that can still reach one node would keep its lease forever.
         quorum_loss_probe_interval: Some(2 * election_max_ms),
         // Stagger the snapshots by node id, because nodes may share a disk.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(

@@ -89,8 +89,8 @@ pub fn step_back() {
     }
 }
 
-/// Yields the CPU between two pieces of long work. Even a low-priority thread keeps the CPU for milliseconds once it
-/// runs, and one write needs to be scheduled about twenty times.
+/// Yields the CPU between two pieces of long work. A low priority alone is not enough: once such a thread runs, it
+/// keeps the CPU for milliseconds, and a Raft write has to wait for the CPU about twenty times.
 pub fn give_way() {
     std::thread::sleep(Duration::from_micros(1));
 }

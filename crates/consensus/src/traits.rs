@@ -13,14 +13,15 @@ use super::ForwardedProposal;
 
 /// Receives all applied changes in order, before the proposers get their responses.
 pub trait AppliedSink: Send + Sync {
-    /// Receives a batch of applied changes. It runs on the consensus thread, so it must not block, except for space in
-    /// the archive's queue (docs/contributing/internals.md).
+    /// Receives a batch of applied changes. It runs on the consensus thread, so it must not block. The one exception is
+    /// waiting for space in the archive's queue (docs/contributing/internals.md).
     fn applied(&self, batch: &[Arc<Applied>]);
     /// A snapshot replaced the State. The changes in between were not passed to `applied`.
     fn installed(&self, state: &State);
     /// Everything up to this revision must survive a power cut once this returns.
     fn make_durable(&self, upto: Revision) -> Result<(), NotDurable>;
-    /// The observer of disk and peer latencies. The log keeps it, so it must not hold a reference to consensus.
+    /// The observer of disk and peer latencies. It must not hold a `Consensus`: the log stores the observer, so that
+    /// would be a reference cycle.
     fn timer(&self) -> LatencyObserver {
         Arc::new(|_, _| {})
     }

@@ -32,7 +32,7 @@ const CHUNK: u64 = 1_000;
 pub struct SurvivingNode {
     pub cluster: String,
     pub node_id: u64,
-    /// If the directory was rolled back, the log index that its node had reached before.
+    /// If the directory was rolled back to an older copy, the log index that the node had reached before the rollback.
     pub rolled_back_from: Option<u64>,
     _folder: DataDirLock,
 }
@@ -78,7 +78,8 @@ pub fn read(
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
-        // The log may extend past the snapshot with entries of an earlier term. Those have been truncated since.
+        // The log's last entry is no newer than the snapshot's. Any entries after the snapshot's index are then from an
+        // earlier term, and a later leader has replaced them, so none is applied.
         false if last == covered => from,
         false => log.end()?,
     };

@@ -1,7 +1,7 @@
 //! Detects a rolled-back data directory: peers remember how far each node's log was durable.
 //!
-//! A directory restored from an old copy is consistent with itself, including its durable watermark, so only the peers
-//! can detect it.
+//! A directory restored from an old copy looks consistent, because its own record of the last flushed entry is equally
+//! old. So only the peers can detect the rollback.
 //!
 //! ```text
 //! a node's durable index ─(status response)─► leader ─(status)─► all nodes, which save it
@@ -179,7 +179,8 @@ impl Consensus {
 
     /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
     pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
-        // Ignore an index above the commit index. Capping it instead would stop a node that merely lags.
+        // An index above the commit index is invalid, and is ignored. Capping it at the commit index could record more
+        // than a lagging node really has, and that node would then stop as if it had been rolled back.
         for one in reported.iter().filter(|one| one.index <= committed) {
             self.others().record_held(one.node, one.index, committed);
         }

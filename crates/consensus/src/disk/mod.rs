@@ -1,4 +1,5 @@
-//! Monitors the nodes' disks: a full disk accepts no appends, and a full or slow one does not lead.
+//! Monitors the nodes' disks. A node with a full disk accepts no appends, and one with a full or slow disk gives up
+//! leadership if it can.
 //!
 //! ```text
 //! free space, flush times ─► this node's health ─► sent in each status response ─► leader ─► transfers leadership
@@ -63,7 +64,7 @@ pub(crate) struct DiskMonitor {
     settings: DiskSettings,
     data_dir: Arc<PathBuf>,
     inner: Arc<Mutex<Inner>>,
-    /// Has its own lock, which may be held while waiting for the disk.
+    /// Handles to old log files. They have their own lock, because it may be held while waiting for the disk.
     old_log: Arc<Mutex<OldSegments>>,
 }
 
@@ -171,7 +172,8 @@ impl DiskMonitor {
         decision
     }
 
-    /// Clears the refusal while this node follows, so that it does not apply when the node leads again.
+    /// Clears the reason for refusing writes. Called on a follower, so that an outdated reason does not block writes
+    /// when the node becomes leader again.
     fn follows(&self) {
         self.inner.lock().refuses = None;
     }

@@ -18,7 +18,8 @@ impl SlowFlushDetector {
         SlowFlushDetector { slow_flush, slow: false, against: 0 }
     }
 
-    /// Records a flush's duration. A flush is slow from the limit on, and fast below half of the limit.
+    /// Records a flush's duration. A flush is slow if it takes at least `slow_flush`, and fast if it takes less than
+    /// half as long.
     pub(super) fn flushed(&mut self, took: Duration) {
         let speaks_against = match self.slow {
             true => took < self.slow_flush / 2,
@@ -33,7 +34,7 @@ impl SlowFlushDetector {
         }
     }
 
-    /// Records the age of an unfinished flush. One that lasts `IN_A_ROW` times the limit marks the disk as slow.
+    /// Records the age of an unfinished flush. A flush that lasts `IN_A_ROW` times `slow_flush` marks the disk as slow.
     pub(super) fn flushing(&mut self, since: Duration) {
         if !self.slow && since >= self.slow_flush * IN_A_ROW {
             self.toggle();

@@ -1,6 +1,7 @@
 //! The status that the leader sends to all peers ten times a second, and their responses.
 //!
-//! It carries the leader's freshness, and each node's disk health, clock and archive status.
+//! The status carries the leader's commit index and the time since a quorum last answered. Each response carries the
+//! peer's disk health, clock and archive status.
 
 use std::io;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const LEAD_PERIOD: Duration = Duration::from_millis(100);
 impl Consensus {
     /// Periodically saves the durable watermark and, on the leader, sends the status to all peers.
     pub(crate) async fn tell(self) {
-        // A separate task, so that only the watermark's write can delay the leader's status.
+        // The peers' log positions are saved in a separate task, so that writing them cannot delay the leader's status.
         self.spawn(self.clone().keep_others());
         let mut beat = time::interval(LEAD_PERIOD);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -40,9 +41,9 @@ impl Consensus {
         }
     }
 
-    /// Handles the result of saving a bookkeeping file, and returns whether it succeeded. An outdated file only weakens
-    /// a check, so a failure is logged once. An I/O error stops the node, because the disk may have lost other data
-    /// too.
+    /// Handles the result of saving a bookkeeping file, and returns whether the save succeeded. A hardware I/O error
+    /// stops the node, because the disk may have lost other data too. Any other failure is only logged, once, because
+    /// an outdated file merely weakens the detection of rollbacks.
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {

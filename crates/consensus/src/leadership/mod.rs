@@ -20,8 +20,8 @@ pub struct Leadership {
     pub term: u64,
     /// Leader only: when a quorum last answered.
     pub quorum_acked: Option<Instant>,
-    /// Leader only: the last entry of its own term that it knows to be committed. Until there is one, its commit index
-    /// may not cover what the previous leader acknowledged.
+    /// Leader only: the index of the last committed entry of the current term. Until such an entry exists, the leader's
+    /// commit index may not cover the writes that the previous leader acknowledged.
     settled: Option<u64>,
     /// Leader only: whether it is the only voter.
     pub(crate) is_sole_voter: bool,

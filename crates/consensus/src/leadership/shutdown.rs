@@ -38,8 +38,8 @@ impl Consensus {
         })
     }
 
-    /// Until a change is committed, the cluster may need a majority of both the old and the new voters. A node that
-    /// stops then could block all writes until it is back.
+    /// Waits for a membership change to commit. Until then, the cluster may need a majority of both the old and the new
+    /// voters, so stopping this node could block all writes until it restarts.
     async fn end_change(&self) {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
         let finished =
@@ -53,7 +53,8 @@ impl Consensus {
         if !self.is_leader() {
             return;
         }
-        // A voter that was briefly unresponsive or full may become eligible, so wait for up to one election timeout.
+        // Wait up to one election timeout for a transfer target: a voter may be only briefly unresponsive or out of
+        // disk space.
         let one_election = Duration::from_millis(self.0.settings.timing.election_max_ms);
         self.until(one_election, || self.is_alone() || self.transfer_target().is_some()).await;
         let Some(target) = self.transfer_target() else {

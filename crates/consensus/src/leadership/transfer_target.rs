@@ -1,6 +1,7 @@
 //! Chooses the target of a leadership transfer.
 //!
-//! A transferring leader stops writing and sending, so a target that cannot lead at once costs an election.
+//! During a transfer, the leader stops appending and sending heartbeats. If the target cannot take over at once, the
+//! cluster has no leader until the next election.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,8 @@ impl Consensus {
         choose(&self.transfer_candidates(), |id| self.disk().health_of(id))
     }
 
-    /// Whether a peer last reported enough free space to accept the end of the log. A peer without it cannot win the
-    /// election, and the leader serves no reads while it waits for the transfer.
+    /// Whether a peer last reported that its disk is not full. A peer with a full disk is no transfer target: it cannot
+    /// accept the newest entries, so it would lose the election, and the leader would serve no reads meanwhile.
     pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }

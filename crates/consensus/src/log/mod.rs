@@ -301,8 +301,9 @@ impl Shared {
         }
     }
 
-    /// Reports a failed write. Any record may start a new file, for which space or file descriptors can run out. A
-    /// restart can fix that, but openraft would report it as a permanent failure.
+    /// Ends the process if a write failed. Any record may start a new file, for which disk space or file descriptors
+    /// can run out. The error is handled here so that the exit code allows a restart; openraft would report it as
+    /// permanent.
     fn grown<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| self.fatal.raise_for("the log cannot grow", error))
     }

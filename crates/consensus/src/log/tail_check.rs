@@ -4,7 +4,8 @@
 //! as zeros between written ones. None of that data was acknowledged, so it is truncated. Any other unreadable data was
 //! corrupted after it was written. The disk has then lost acknowledged entries, and the node must not start.
 //!
-//! The durable watermark is checked afterwards, which confirms that the truncation removed nothing durable.
+//! The caller afterwards compares the log with the durable watermark (the last entry recorded as flushed), to confirm
+//! that the truncation removed nothing durable.
 
 use std::fs;
 use std::io::{self, Read};
@@ -58,8 +59,8 @@ pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     })
 }
 
-/// Reads a file from the disk, bypassing the page cache. The two differ after a failed or missing flush, and what is
-/// read here counts as durable.
+/// Reads a file from the disk, bypassing the page cache. The node treats what it reads here as durable, and after a
+/// failed or missing flush the page cache can hold data that the disk does not.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     file.sync_data()?;

@@ -145,7 +145,8 @@ impl DurableWatermark {
     /// The watermark's entry, if a log that ends at `last` lacks it.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         let was = self.state.lock().saved.last?;
-        // The watermark is lowered before any truncation, so a lower index means lost entries even in a later term.
+        // Compare the indexes too, not only the ids. A legitimate truncation lowers the watermark first, so a log with
+        // a lower last index has lost entries even if its last term is later.
         let is_there = last.is_some_and(|last| was <= *last && was.index <= last.index);
         (!is_there).then_some(was)
     }
@@ -210,7 +211,8 @@ impl DurableWatermark {
         let written = to.map(|id| self.write(&OnDisk::of(&id, vote))).transpose();
         let saved = match written {
             Ok(Some(())) => DurablePosition { last: to, vote },
-            // If the disk is too full to write the lower watermark, delete the old one: it covers entries about to go.
+            // If the disk is too full to write the lower watermark, the next arm deletes the old one instead, because
+            // the old one covers entries that are about to be truncated.
             Err(error) if !files::is_full(&error) => return Err(error),
             Ok(None) | Err(_) => {
                 if self.path.exists() {
@@ -232,7 +234,8 @@ impl DurableWatermark {
             .write(&serde_json::to_vec(mark)?)
     }
 
-    /// Makes a lowered watermark durable. Losing a raised one in a power cut is harmless, so `save` skips this.
+    /// Syncs the directory, to make a lowered watermark durable. `save` does not call this: it only raises the
+    /// watermark, and losing that in a power cut is harmless.
     fn sync_folder(&self) -> io::Result<()> {
         match self.path.parent() {
             Some(folder) => fs::File::open(folder)?.sync_all(),

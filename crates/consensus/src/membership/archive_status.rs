@@ -1,9 +1,9 @@
 //! Tracks on the leader which nodes have a complete archive, and up to which entry.
 //!
-//! The leader does not rely on a node that lacks part of the audit log.
+//! The archive is a node's copy of the audit log. The leader avoids promoting a learner whose archive has a gap.
 //!
-//! A node with a complete archive may install a snapshot at any time, and then lacks the records before it. So a report
-//! is valid only briefly, only up to the index that it names, and only for the leader that requested it.
+//! A node may install a snapshot at any time, which leaves a gap in its archive. So a report of a complete archive is
+//! valid only briefly, only up to the index that it names, and only for the leader that requested it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,8 +83,8 @@ impl ArchiveStatuses {
 pub(crate) struct IncompleteSince(Option<Instant>);
 
 impl IncompleteSince {
-    /// Returns whether no voter has had a complete archive for `NOBODY_MAX`. Time counts only while the leader's own
-    /// archive is open, because after a restart of all nodes the status of the archives is not known yet.
+    /// Returns whether no voter has had a complete archive for `NOBODY_MAX`. The timer starts only once the leader has
+    /// opened its own archive: after a restart of all nodes, the archives may be complete but still opening.
     pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
@@ -97,7 +97,8 @@ impl IncompleteSince {
 impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
     pub(crate) fn own_whole(&self) -> Option<u64> {
-        // Read the index first: the archive records a snapshot's gap before that snapshot's State is published.
+        // Read the index before asking the archive. A snapshot's gap is recorded before its State is published, so in
+        // this order an index after a gap is never reported as complete.
         let applied_index = self.published().applied_index;
         self.handlers().archive_is_whole().then_some(applied_index)
     }

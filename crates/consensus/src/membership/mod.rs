@@ -462,7 +462,7 @@ mod tests {
         dead.configs = vec![[1, 2, 3].into()];
         assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(3)));
 
-        // Without node 2 node 1 would wait for node 3 for ever.
+        // Node 3 is down, so without node 2 there would be no quorum.
         let mut needed = group(&[1, 2, 3], &[], &[]);
         needed.well = [1, 2].into();
         assert_eq!(next_move(&roll(&[1, 3]), &needed), None);

@@ -84,8 +84,8 @@ impl Consensus {
             let permit = async {
                 let _lock = self.exit().clone().lock_owned().await;
                 let term = self.term();
-                // The read index queues after all earlier proposals, so they are in the log when it returns. That
-                // includes proposals whose callers have given up.
+                // The ReadIndex request queues behind all earlier proposals, so those are in the log when it returns,
+                // even if their callers have given up.
                 let index = self.leader_read_index().await?;
                 let last = self.raft().metrics().borrow_watched().last_log_index;
                 self.wait_for_index(index.max(last.unwrap_or_default())).await;

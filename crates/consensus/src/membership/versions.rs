@@ -1,6 +1,6 @@
 //! Tracks each node's release and supported cluster versions, exchanged with the leader's status.
 //!
-//! These reports are never in the log; only the resulting raise of the cluster version is.
+//! These reports are never written to the Raft log. Only the command that raises the cluster version is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

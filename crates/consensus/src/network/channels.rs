@@ -39,8 +39,8 @@ pub(crate) struct PeerChannels {
     pub(crate) others: RollbackGuard,
     dialer: Arc<dyn Dialer>,
     channels: Arc<Mutex<ChannelMap>>,
-    /// The consensus runtime, on which channels are dialled. A channel's tasks stay on the runtime that dialled it, and
-    /// must not end up on a busy caller's. `None` in a simulation.
+    /// The consensus runtime, on which channels are dialled. A channel's tasks stay on the runtime that dialled it, so
+    /// dialling on the caller's runtime would let API load delay them. `None` in a simulation.
     home: Option<Handle>,
 }
 

@@ -236,8 +236,9 @@ impl RaftNetworkV2<C> for PeerClient {
 }
 
 impl PeerClient {
-    /// Uses the heartbeats' connection, so that no data delays it. The response also carries the index that the peer
-    /// remembers for this node, because a rolled-back node must not be elected.
+    /// Sends a vote or pre-vote request over the heartbeat connection, so that no replication data delays it. The
+    /// response carries the log index that the peer saw this node reach. If this node's log ends earlier, its data
+    /// directory was rolled back, and it stops instead of being elected.
     async fn request_vote<F>(
         &self,
         rpc: VoteRequest<C>,

@@ -42,7 +42,8 @@ impl AppendResponse {
 pub(crate) struct VoteMessage {
     pub(crate) vote: Vote,
     pub(crate) last_log_id: Option<LogId>,
-    /// Releases up to 0.3 send and read only this. Without it, they would wait for the leader's lease to expire.
+    /// Whether the election is part of a leadership transfer. Releases up to 0.3 know only this field, not the next.
+    /// Without it, they would refuse to vote until the old leader's lease expires.
     #[serde(default)]
     pub(crate) leadership_transfer: bool,
     /// The vote of the leader that ordered the transfer.
@@ -60,8 +61,8 @@ impl VoteMessage {
         }
     }
 
-    /// An older node's transfer request names no leader. It is attributed to the leader in `own_vote`, as older nodes
-    /// do.
+    /// Converts the message to openraft's type. A transfer request from an older release does not name the leader that
+    /// ordered it, so the leader in `own_vote` is assumed. Older releases assume the same.
     pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
         let assumed = own_vote.filter(|_| self.leadership_transfer);
         VoteRequest {

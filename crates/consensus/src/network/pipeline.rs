@@ -1,7 +1,7 @@
 //! Pipelined replication over one bidirectional stream, with responses in request order.
 //!
-//! One task both reads the requests and delivers the responses, so a dropped stream cannot consume a request that is
-//! meant for its successor.
+//! One task both reads the requests and delivers the responses. A separate reader task could outlive a dropped stream,
+//! and consume a request that is meant for the next stream.
 
 use std::pin::pin;
 use std::time::Duration;

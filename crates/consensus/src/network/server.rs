@@ -34,10 +34,12 @@ const STALLED_FLUSH: Duration = Duration::from_secs(1);
 enum RequiredCaller {
     /// A node listed in State. Such a node is trusted to state the identity of the clients that it forwards for.
     Roll,
-    /// Also any Raft member. A node removed from State keeps its vote until its removal from Raft is committed, and may
-    /// have entries that no other node has. If the leader then dies, it may be the only node that can be elected.
+    /// A node listed in State, or any Raft member. A node removed from State keeps its vote until its removal from Raft
+    /// is committed, and may have entries that no other node has. If the leader dies in that interval, the removed node
+    /// may be the only one that can be elected.
     Member,
-    /// Also the current leader. A leader that has left the membership still leads until it has transferred leadership.
+    /// Any caller that `Member` allows, or the current leader. A leader that has left the membership still leads until
+    /// it has transferred leadership.
     Leader,
 }
 
@@ -167,7 +169,7 @@ impl PeerService for PeerServer {
         let entries = futures::stream::unfold(inbound, move |mut inbound| {
             let (server, peer) = (server.clone(), peer.clone());
             async move {
-                // Otherwise an idle leader's open stream would delay this node's shutdown.
+                // Stop reading at shutdown, or an idle leader's open stream would delay it.
                 let next = server.consensus.unless_stopped(inbound.message()).await?;
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), RequiredCaller::Member);
@@ -326,7 +328,7 @@ impl PeerService for PeerServer {
             let published = self.consensus.published();
             self.consensus.programs().merge_known(known, &published.state, at);
             self.consensus.hear_differed(message.differed_age_ms, at);
-            // Either call can stop a node permanently, so only the current leader's status gets here.
+            // The next two calls can stop a node permanently, so they are made only for the current leader's status.
             self.consensus.hear_compare(message.compare_index, message.odd_index);
             self.consensus.hear_held(&message.held, message.committed_index);
         }

@@ -1,4 +1,4 @@
-//! Truncates a log that openraft would leave in the way of a snapshot. See docs/contributing/decisions/0001.
+//! Works around openraft keeping log entries that conflict with a new snapshot. See docs/contributing/decisions/0001.
 
 use openraft::alias::SnapshotOf;
 use openraft::errors::RaftError;
@@ -22,12 +22,12 @@ pub(crate) async fn install(
     Ok(raft.install_full_snapshot(vote, snapshot).await?)
 }
 
-/// Truncates uncommitted entries from a later leader than the snapshot's last entry. A log that is shorter than the
-/// snapshot can end with such entries. openraft would treat them as the end of the log, and could not append after the
-/// snapshot.
+/// Truncates uncommitted entries that have a later term or leader than `last`, the snapshot's last entry. A log that is
+/// shorter than the snapshot can end with such entries. openraft would keep treating them as the end of the log, and
+/// could not append after the snapshot.
 ///
-/// The node must already know that `last` is committed. Any entries that replace the tail meanwhile are then committed
-/// on arrival, and are not truncated.
+/// The node must already know that `last` is committed. If the leader replaces the entries concurrently, the new ones
+/// then count as committed on arrival, so this function cannot truncate them by mistake.
 async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
     let first = raft.with_raft_state(move |state| {
         let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;

@@ -222,8 +222,9 @@ impl Consensus {
         Ok(Some(verdict))
     }
 
-    /// A refusal promises that the request has had no effect and never will. So while an earlier attempt may be in the
-    /// log, the caller must retry instead. If an earlier attempt was applied, its result is returned.
+    /// Refuses a proposal, if that is safe. A refusal promises that the request has had no effect and never will. So
+    /// while an earlier attempt may be in the log, the caller is told to retry instead. If an earlier attempt was
+    /// applied, its result is returned.
     fn refuse(&self, entry: &Entry, refusal: Refusal) -> LeaderDecision {
         if Mutant::RefuseBlindly.is_planted() {
             return LeaderDecision::Refused(refusal);

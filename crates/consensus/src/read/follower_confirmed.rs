@@ -1,4 +1,5 @@
-//! Follower-confirmed reads: of three voters, the leader and the requesting follower are a quorum.
+//! Follower-confirmed reads. With three voters, the leader and the follower that requests a read index form a quorum,
+//! so the leader can skip its round of heartbeats.
 //!
 //! ```text
 //! reads begin ─► follower sends its vote ─► leader: same vote, and the two are a quorum ─► read index, at once

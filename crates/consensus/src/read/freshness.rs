@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::runtime::time;
 
-/// How many leader contacts are kept. An older one is needed until this node has applied a newer one's commit index.
+/// How many leader contacts are kept. A contact bounds staleness only once this node has applied its commit index, so a
+/// lagging node needs the older ones.
 const CONTACTS_MAX: usize = 64;
 
 /// The status messages that this node has received from the leader.

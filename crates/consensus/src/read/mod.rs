@@ -155,7 +155,8 @@ impl Consensus {
         if Mutant::UnderstateAge.is_planted() {
             return Some(Duration::ZERO);
         }
-        // The leader also uses its own recent status messages, which give a bound while it applies newer entries.
+        // A leader's current commit status gives no bound until that index is applied. Until then the leader falls
+        // back on the status messages that it sent recently, as a follower does.
         let lead = self.leadership().borrow().clone();
         let applied = view.applied_index;
         let own = lead.commit_status().filter(|status| status.committed_index <= applied);
@@ -199,7 +200,8 @@ impl Consensus {
             biased;
             answer = client.read_index(wire::ReadIndexRequest { envelope }) => {
                 let answer = answer.ok()?.into_inner();
-                // A rolled-back node has forgotten how it voted, so its vote must not confirm a read.
+                // Fail if this node's data directory was rolled back. It has then forgotten how it voted, so the vote
+                // that it sent cannot confirm a read.
                 self.others().remind(answer.caller_held).ok()?;
                 Some(answer.index)
             }

@@ -4,8 +4,8 @@
 //! before bootstrap:  State
 //! afterwards:        head | (length | piece)*          see docs/contributing/decisions/0022
 //! ```
-//! The head decodes as a State of a later release. So a release that predates pieces asks for an upgrade instead of
-//! reporting damage.
+//! The State is split into pieces that are encoded separately. To a release that predates pieces, the head looks like a
+//! State of a later cluster version, so that release asks for an upgrade instead of reporting damage.
 
 use std::io::{self, Read, Write};
 

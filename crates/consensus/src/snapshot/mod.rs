@@ -121,8 +121,9 @@ impl SnapshotStore {
         Ok(taken)
     }
 
-    /// The newest snapshot. Only its header is read, because applying entries waits for this call. If it is known to be
-    /// damaged, this fails instead of using an older one, which the log may no longer reach back to.
+    /// The newest snapshot. Only its header is read, because the state machine applies no entries during this call.
+    /// Fails if that snapshot is known to be damaged. An older one is no substitute, because the log entries after it
+    /// may have been purged.
     pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let mut tries = 0;
         loop {
@@ -212,8 +213,8 @@ impl SnapshotStore {
         self.let_go(path)
     }
 
-    /// Reports a damaged snapshot and hard-links it as evidence. The original stays until it has a replacement, because
-    /// a leader without any snapshot could send none.
+    /// Reports a damaged snapshot and hard-links it as evidence. The original name stays until a new snapshot replaces
+    /// it, so that a leader is never left without a snapshot.
     fn keep_evidence(&self, path: &Path, why: &io::Error) -> io::Result<()> {
         let aside = evidence_of(path);
         self.damages.found(DataDirPart::Snapshots, format!("{why}; it is kept as {}", aside.display()));

@@ -1,6 +1,7 @@
 //! Reads a snapshot block by block and verifies the checksum of the file.
 //!
-//! Its content must not be used before the checksum is verified. Only the header can be read without that, quickly.
+//! A snapshot's content must not be used before the checksum is verified. The exception is the header, which can be
+//! read on its own.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};

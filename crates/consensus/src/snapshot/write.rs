@@ -77,8 +77,8 @@ impl HashingWriter {
 /// A snapshot being written.
 pub(crate) struct Writer {
     sealer: EnvelopeKey,
-    /// Declared before `draft`, so that it is dropped first. Its buffered bytes would regrow a file that is being
-    /// freed.
+    /// Declared before `draft`, so that it is dropped first. Dropping `draft` starts to shrink the file, and flushing
+    /// this buffer afterwards would make the file grow again.
     out: HashingWriter,
     draft: Draft,
     block: Vec<u8>,

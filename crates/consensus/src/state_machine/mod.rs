@@ -69,8 +69,8 @@ impl SharedState {
     }
 }
 
-/// Whether the operations and groups that agents' orders derive from, and the principals that authorize them, are
-/// unchanged.
+/// Whether nothing has changed that could give an agent new work. An agent's orders derive from the operations and the
+/// groups, and its access from the principals.
 fn is_same_work(before: &State, after: &State) -> bool {
     before.operations.ptr_eq(&after.operations)
         && before.groups.ptr_eq(&after.groups)
@@ -241,7 +241,8 @@ impl RaftStateMachine<C> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // openraft forces one at startup, and panics without a builder. A failed write is retried later.
+        // Skip the snapshot on a full disk, unless openraft forces it. It does so at startup, and panics if it gets no
+        // builder. If that forced snapshot then fails, it is retried later.
         if !force && self.disk.as_ref().is_some_and(|disk| disk.health().full) {
             self.store.owe();
             return None;
@@ -270,7 +271,8 @@ impl RaftStateMachine<C> for StateMachine {
             let (store, snapshot, announced) = (self.store.clone(), snapshot.clone(), meta.last_log_id);
             let taken = runtime::spawn_blocking(move || take_in(&store, &snapshot, announced.as_ref()));
             match taken.await.map_err(io::Error::other)? {
-                // openraft would stop the node on an error, but this one is temporary.
+                // Retry if disk space or file descriptors ran out. Returning the error would make openraft stop the
+                // node.
                 Err(error) if files::is_wanting(&error) => {
                     tracing::warn!(%error, "cannot install a snapshot; retrying");
                     time::sleep(AGAIN).await;
@@ -287,8 +289,8 @@ impl RaftStateMachine<C> for StateMachine {
         Ok(())
     }
 
-    /// openraft applies nothing until this returns, and calls it for every attempt to send a snapshot. So only the
-    /// header is read here, and the sender reads the rest later.
+    /// Returns the newest snapshot, having read only its header; the sender reads the rest later. This must be fast:
+    /// openraft calls it for every attempt to send a snapshot, and applies no entries until it returns.
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<openraft::alias::SnapshotOf<C, SnapshotFile>>> {
@@ -363,7 +365,8 @@ impl SnapshotBuilder {
     /// Writes the snapshot. A disk failure stops the node, because earlier writes may be lost too.
     pub(crate) async fn write(&mut self) -> io::Result<Snapshot> {
         let began = Instant::now();
-        // Drop the clone in the background too: that frees the old version of everything that has changed since.
+        // Move the cloned State to the background thread, so that it is dropped there too. Dropping it is slow, because
+        // that frees the old version of everything that has changed since the clone.
         let state = self.state.take();
         let state = state.ok_or_else(|| io::Error::other("this snapshot was written before"))?;
         let (meta, store, sink) = (self.meta.clone(), self.store.clone(), self.sink.clone());

@@ -100,7 +100,8 @@ async fn a_snapshot_is_retried_unless_the_archive_failed_permanently() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
-    // The attempt that succeeds may have begun before the last write, but not before the first snapshot was due.
+    // With a snapshot due after 41 entries, the retry that succeeds covers at least index 40. It need not cover all 70
+    // writes, because it may have begun before the last one.
     let cluster = Cluster::founded(41).await;
     let folder = cluster.folder(1).join("snapshots");
     let aside = folder.with_extension("aside");
@@ -120,7 +121,8 @@ async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 }
 
-/// openraft would report only a generic log failure, which stops a node permanently.
+/// The log must report this error itself. openraft would report only a generic log failure, after which the node is not
+/// restarted.
 #[tokio::test]
 async fn the_log_reports_a_failure_to_create_a_file_itself() {
     for what in ["a vote", "a cut", "a commit", "a purge"] {

@@ -95,7 +95,7 @@ async fn rolled_back_follower_does_not_confirm_reads() {
     let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
     follower.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
-    // The follower has all committed entries and the leader's vote. Only the index that the leader remembers is higher.
+    // Imitate a rollback: make the leader remember a higher log index for the follower than the follower has.
     let once = follower.published().applied_index + 1_000;
     leader.others().record_held(other, once, once);
     let shortly = tokio::time::Instant::now() + Duration::from_secs(1);

@@ -160,7 +160,8 @@ async fn concurrent_removals_leave_at_least_one_node() {
     assert!(roll.len() < 3, "no node was removed: {left:?}");
 }
 
-/// Otherwise both nodes might be stopped once State drops them, and the remaining node could commit neither removal.
+/// An operator may stop a node once State no longer lists it. If two removals overlapped and both nodes were stopped,
+/// the remaining node could commit neither membership change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_permit_waits_until_the_previous_removal_has_finished() {
     let cluster = Cluster::of_three(1000).await;
@@ -238,7 +239,8 @@ async fn version_reports_are_accepted_only_from_the_leader() {
     assert!(is_accepted(heartbeat(leader, term, now)).await, "the leader's report is accepted");
 }
 
-/// Sends status fields that can stop a node permanently: first from a non-leader, then with an impossible index.
+/// Sends a leader status with fields that can stop a node permanently: first from a non-leader, then from the leader
+/// but with an impossible index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_invalid_status_message_stops_no_node() {
     let cluster = Cluster::of_three(1000).await;

@@ -178,7 +178,7 @@ impl<'a> TraceInterpreter<'a> {
 /// The disk at one moment.
 pub(super) struct Disk<'a> {
     events: &'a [Event],
-    /// For each directory, the number of events whose name changes are certainly durable.
+    /// For each directory, the position in `events` of its last sync. Name changes before that are durable.
     named: BTreeMap<&'a Path, usize>,
     /// For each inode, the trace line before which its writes are certainly durable.
     synced: BTreeMap<usize, usize>,

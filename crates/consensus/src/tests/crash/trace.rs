@@ -83,7 +83,7 @@ fn call(text: &str, began: usize, ended: usize) -> Option<Syscall> {
     Some(Syscall {
         name: name.to_owned(),
         args: args.trim_end_matches([' ', ')']).to_owned(),
-        // One that failed returns -1, which is no digit.
+        // A failed call returns -1, which leaves `digits` empty, so the call is skipped.
         returned: digits.parse().ok()?,
         began,
         ended,

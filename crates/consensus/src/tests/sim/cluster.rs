@@ -41,7 +41,8 @@ pub struct ClusterSize {
     pub trailing_entries: u64,
 }
 
-/// The most that ordinary clock faults can put log time ahead. More means that a single wrong clock was followed.
+/// The most that the ordinary clock faults can put log time ahead. If log time is further ahead, the leader has
+/// followed the one clock that `ClockFarAhead` set a year ahead.
 const AHEAD_MAX_MS: u64 = 2 * 3_600_000;
 
 /// Cheap to clone.

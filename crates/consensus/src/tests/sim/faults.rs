@@ -1,4 +1,4 @@
-//! The faults that a run injects. Each seed uses only a subset, so that rare pairs meet more often.
+//! The faults that a run injects. Each seed uses only a few kinds, so that any two of them coincide more often.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -176,7 +176,7 @@ async fn play(world: SimCluster, kind: Fault) {
             cut(&world, ways.collect(), long).await;
         }
         Bridge => {
-            // All nodes reach the bridge, but not each other.
+            // Every node can reach the node `bridge`, but no other node.
             let Some(bridge) = any else { return };
             tell(format!("node {bridge} is the only bridge"));
             let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != bridge).collect();
@@ -250,7 +250,7 @@ async fn play(world: SimCluster, kind: Fault) {
         ClockFarAhead => {
             let Some(core) = here() else { return };
             let mut skew = core.skew_ms.lock();
-            // At most one such clock: two of three would be the median.
+            // Skew at most one clock this far. If two of three were skewed, the median would be too.
             let is_first = skew.values().all(|off| *off < YEAR_MS);
             let Some(node) = leader.filter(|_| is_first && world.size().nodes > 2) else {
                 return;

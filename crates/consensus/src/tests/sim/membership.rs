@@ -17,7 +17,7 @@ use super::environment::runtime::time::{now, sleep};
 use super::history::tell;
 use crate::{Committed, Consensus};
 
-/// The limits on the number of nodes, not counting those being removed for the minimum.
+/// The limits on the number of nodes. Nodes that are being removed do not count towards the minimum.
 const NODES_MAX: usize = 6;
 pub const NODES_MIN: usize = 3;
 const FOUNDING: Duration = Duration::from_secs(60);
@@ -137,8 +137,8 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     }
 }
 
-/// Whether the other nodes are a quorum without `node`. Stopping one of two voters loses the quorum, even if State no
-/// longer lists it. The leader's view decides; without a leader, all running nodes must agree.
+/// Whether the other nodes form a quorum without `node`. Raft's membership decides this, not State: a node that State
+/// no longer lists may still be one of two voters. The leader's view is used, or else that of all running nodes.
 fn is_spare(world: &SimCluster, node: u64) -> bool {
     let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != node).collect();
     let can_do_without = |consensus: Consensus| {

@@ -23,7 +23,8 @@ pub struct Oracle(Arc<Mutex<Observations>>);
 struct Observations {
     /// The first violation found.
     wrong: Option<String>,
-    /// The life in which each (term, node) led. A restarted leader must not resume leading in its old term.
+    /// For each (term, node) that led, the node's `life` (its number of starts) at the time. A restarted leader must
+    /// not resume leading in its old term.
     leaders: BTreeMap<(u64, u64), u64>,
     applied: BTreeMap<u64, Arc<Applied>>,
     /// The highest revision that any client had seen over time, as (time in ns, revision).
@@ -53,8 +54,8 @@ impl Oracle {
         self.0.lock().acked_revisions.push((now_ns(), revision.max(floor)));
     }
 
-    /// Records that a node leads in one of its lives. Two nodes may lead one after the other in the same term, because
-    /// openraft orders votes by (term, node), and a majority votes for each such pair.
+    /// Records that a node leads, after its `life`-th start. Two nodes may lead one after the other in the same term,
+    /// because openraft holds an election for each pair of (term, node), not for each term.
     pub fn leads(&self, term: u64, leader: u64, life: u64) {
         let known = *self.0.lock().leaders.entry((term, leader)).or_insert(life);
         if known != life {

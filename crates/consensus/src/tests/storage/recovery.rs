@@ -109,7 +109,7 @@ async fn recovery_applies_uncommitted_entries() {
     assert!(refused.contains("is not a node's data folder"), "{refused}");
 }
 
-/// No node may run on such a directory, but it may be the only copy left.
+/// No node may run on a log that has lost entries, but recovery accepts it, since it may be the only copy left.
 #[tokio::test]
 async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_reported() {
     let folder = tempfile::tempdir().unwrap();
@@ -146,7 +146,8 @@ async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_repo
     assert_eq!(read().1, None);
 }
 
-/// It is then unknown whether entries are missing, but the directory may be the only copy left.
+/// With a damaged watermark it is unknown whether entries are missing. Recovery accepts the log anyway, since it may be
+/// the only copy left.
 #[tokio::test]
 async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();

@@ -221,7 +221,7 @@ fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
 }
 
-/// A growing file causes metadata updates, which delay the log's flushes.
+/// Old files are reused because a growing file causes metadata updates, which delay the log's flushes.
 #[test]
 fn the_next_snapshot_overwrites_an_old_file_without_other_links() {
     let folder = tempfile::tempdir().unwrap();

@@ -223,7 +223,8 @@ impl MemoryChannel {
     }
 }
 
-/// Usually fails a dead stream after the ping timeout. Sometimes it hangs, as when a proxy answers the pings.
+/// Fails a call on a dead connection after the keepalive timeout. In one case of ten the call hangs instead, as it
+/// would behind a proxy that answers the keepalive pings.
 async fn notice(answer: oneshot::Sender<Result<Response, StdError>>) {
     let is_noticed = here().is_some_and(|core| core.chance.lock().percent(90));
     if is_noticed {

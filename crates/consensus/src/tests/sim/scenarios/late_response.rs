@@ -1,13 +1,13 @@
 //! Scenario: delayed append responses reach a leader that has since been partitioned.
 //!
 //! ```text
-//! leader ── entry ──► both followers ── responses ──┤ delayed
-//! leader ──┤ from now on its messages are blocked; a read begins
-//!              first response ─► committed ─► an empty append with the new commit index is sent, and never arrives
-//!              second response ─► names the same entry as a response to that empty append would
+//! 1. The leader sends an entry to both followers, whose responses are delayed.
+//! 2. From now on the leader's messages are blocked, and a read begins.
+//! 3. The first response arrives and commits the entry. The leader sends an empty append, which never arrives.
+//! 4. The second response arrives. It names the same entry as a response to the empty append would.
 //! ```
-//! A leader that mistakes the second response for one to its latest request believes that it still has a quorum. A
-//! leader that was frozen finds such responses when it resumes, after another leader may have acknowledged many writes.
+//! If the leader took the second response as the answer to the empty append, it would conclude that it still has a
+//! quorum. This happens in practice when a frozen leader resumes, by which time another leader may have taken over.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Scenario: under its old vote, a leader sends a follower an index committed under a later vote.
+//! Scenario: a leader sends a follower a commit position whose term is later than the leader's own.
 
 use std::time::Duration;
 

@@ -157,7 +157,8 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != id).collect();
     let (unheard, other) = (others[0], others[1]);
 
-    // Both followers get the first entry, and `unheard` also the second. It never learns that the first is committed.
+    // Both followers get the first entry, and `unheard` also gets the second. `unheard` never learns that the first
+    // entry is committed.
     others.iter().for_each(|from| net.cut(*from, id));
     for (name, last_to_take_it) in [("one", other), ("two", unheard)] {
         let world = world.clone();

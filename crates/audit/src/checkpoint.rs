@@ -130,14 +130,14 @@ impl Signed {
 }
 
 impl Expiry {
-    /// The last checkpoint whose records of this shard may have been removed. The shard `""` stands for a server's own
-    /// records, which count as the fleet's.
+    /// This shard's records may have been removed up to the returned checkpoint. The shard `""` stands for a PostgreSQL
+    /// server's records that belong to no tenant. Those expire with the fleet's records.
     pub fn of(&self, shard: &str) -> u64 {
         let shard = if shard.is_empty() { FLEET } else { shard };
         self.held.get(shard).copied().unwrap_or(self.through)
     }
 
-    /// Extends this expiry by what another one allows to be removed.
+    /// Extends this expiry, so that it also covers the records that `other` allows to be removed.
     pub(crate) fn merge(&mut self, other: &Expiry) {
         let shards = self.held.keys().chain(other.held.keys());
         let held = shards.map(|shard| (shard.clone(), self.of(shard).max(other.of(shard))));

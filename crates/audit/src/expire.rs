@@ -49,7 +49,8 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
 struct Sweep<'a> {
     newest: &'a Checkpoint,
     is_held: IsHeld<'a>,
-    /// The last entry that a checkpoint covers, by checkpoint number and member.
+    /// The last entry that a checkpoint covers, by checkpoint number and member. An entry is the object that describes
+    /// one of a member's segments, and lists its parts.
     last_entries: BTreeMap<(u64, String), u64>,
     removed: u64,
 }
@@ -81,7 +82,7 @@ impl Sweep<'_> {
             if !self.covers(self.newest.expiry.through, member.as_str(), entry) {
                 continue;
             }
-            // An entry that was altered stays, as evidence.
+            // Keep an entry that cannot be parsed. It was altered, and is evidence.
             let bytes = objects::read(store, &name).await?.unwrap_or_default();
             let Ok(segment) = objects::parse_segment(&bytes) else {
                 continue;
@@ -97,7 +98,8 @@ impl Sweep<'_> {
                     }
                 }
             }
-            // Entries link a held tenant's parts to a signed head, so any hold keeps them all.
+            // Keep all entries during any legal hold, because their chain links the held tenant's parts to a signed
+            // head. A hold on any tenant also applies to the shard `FLEET`.
             if !is_needed && self.has_expired(FLEET, member.as_str(), entry) {
                 self.delete(store, &name).await?;
             }

@@ -60,15 +60,16 @@ pub(crate) fn parse_entry(name: &str) -> Option<(Name, u64)> {
     (entry <= NUMBER_MAX && layout::entry(&member, entry) == name).then_some((member, entry))
 }
 
-/// Checks the object of an entry or a part, except for the tag at its end, which needs the registry's key.
+/// Parses and checks a stored segment or one of its parts. The authentication tag at the end is skipped, because
+/// checking it needs the registry's key.
 pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
     let content = &bytes[..bytes.len().saturating_sub(layout::TAG_BYTES)];
     let segment = AuditSegment::decode(content).map_err(|_| "it is not a segment")?;
     audit_segment::check(&segment, None).map_err(|error| error.to_string())
 }
 
-/// Whether the registry could have stored this part under this name. A name without a tenant fits any part, because a
-/// part about a tenant that the member may not report on is stored as the server's.
+/// Whether the registry could have stored this part under this name. A name without a tenant fits a part of any tenant:
+/// the registry leaves the tenant out of the name if the member was not allowed to report on that tenant.
 pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
     let last = stamp(part.last_time).min(TIME_MAX);
     (name.first, name.last) == (stamp(part.first_time).min(last), last)

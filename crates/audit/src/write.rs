@@ -32,12 +32,12 @@ pub struct Writer<'a> {
     numbers: BTreeSet<u64>,
     /// The number and the hash of the newest checkpoint object, whether or not it is valid.
     newest: (u64, Hash),
-    /// The newest checkpoint with this key's signature. The store holds its records.
+    /// The newest checkpoint that `signer` signed. The records that it covers are already in the store.
     base: Checkpoint,
 }
 
 impl<'a> Writer<'a> {
-    /// Reads the store's newest checkpoints. Read State afterwards, so that it is not older than they are.
+    /// Reads the store's newest checkpoints. Read State after this call, so that State is not older than they are.
     pub async fn open(store: &'a Store, signer: &'a Signer) -> Result<Writer<'a>, StoreError> {
         let names = objects::list(store, objects::CHECKPOINTS).await?;
         let numbers: BTreeSet<u64> =
@@ -63,7 +63,7 @@ impl<'a> Writer<'a> {
         archive: Archive,
         now: Stamp,
     ) -> Result<Signed, StoreError> {
-        // A checkpoint that was removed from the store keeps its number, so that verification finds the gap.
+        // Never reuse the number of a checkpoint that was removed from the store, so that verification finds the gap.
         let (before, previous) = match &state.checkpoints.last {
             Some(last) if last.number >= self.newest.0 => (last.number, last.hash),
             _ => self.newest,
@@ -112,7 +112,8 @@ impl<'a> Writer<'a> {
         Ok(signed)
     }
 
-    /// A record's retention counts from the checkpoint that first covered it, and not from a member's clock.
+    /// Decides which records may be removed. A record's age counts from the first checkpoint that covered it, and not
+    /// from the time that a member gave it.
     async fn expiry(
         &self,
         state: &State,
@@ -164,7 +165,7 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Copies the records after `stored`. If a restore has forked the shard, copies all of them.
+    /// Copies the records after `stored`. If a registry restore has forked the shard, copies the whole shard.
     async fn copy(&self, shard: Arc<str>, stored: Head, head: Head) -> Result<(), StoreError> {
         let mut at = if stored.sequence < head.sequence { stored } else { Head::default() };
         while at.sequence < head.sequence {

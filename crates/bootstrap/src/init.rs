@@ -157,7 +157,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
-    // Both keys go into one field, because release 0.1 refuses unknown fields.
+    // The root key shares the issuing key's field, because a node of release 0.1 would refuse an additional field.
     let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,

@@ -7,8 +7,8 @@ use rmp_serde::config::BytesMode;
 
 use crate::DecodeError;
 
-/// Hashes, salts and encrypted secrets are written as bytes, because arrays of numbers are slow to read. Every release
-/// reads both.
+/// Hashes, salts and encrypted secrets are written as byte strings, because arrays of numbers are slow to read. Every
+/// release reads both forms.
 pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
     // The log's cache holds thousands of entries and accounts only for their lengths, not for spare capacity.

@@ -1,7 +1,8 @@
 //! The MessagePack bytes of log entries, State and the archive.
 //!
-//! serde generates code for each pair of a type and a reader or writer, in the crate that names the pair. For State,
-//! that code takes minutes to optimize. So this crate has one reader, one writer, and no generic public function.
+//! serde's generic code is compiled once for each combination of a type and a reader or writer, in the crate that uses
+//! the combination. For State, that code takes minutes to optimize. So this crate has one reader, one writer, and no
+//! generic public function.
 
 pub mod archive;
 pub mod entry;

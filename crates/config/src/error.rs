@@ -66,7 +66,7 @@ impl Error {
         if let Some(list) = list.filter(|_| !origins.contains_key(&self.key)) {
             self.key = list.to_owned();
         }
-        // A table has no variable of its own, so name the first value inside it.
+        // If the key names a table, report the origin of its first value. No environment variable sets a whole table.
         let inside = format!("{}.", self.key);
         let first_inside = origins.iter().find(|(key, _)| key.starts_with(&inside));
         if let Some(origin) = first_inside.map(|(_, origin)| origin).or(origins.get(&self.key)) {

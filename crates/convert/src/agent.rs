@@ -193,8 +193,9 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // A bad schema folder must not end the agent's session, so skip it. An invalid name cannot be a tenant's channel,
-    // and a step that uses a folder beyond the limit finds its problem itself.
+    // Bad schema folders must not end the agent's session, so entries are dropped instead of refused. Dropping is safe:
+    // a folder with an invalid name is no tenant's channel. And if an entry beyond `UNUSABLE_MAX` is dropped, the step
+    // that uses that folder still finds the problem.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
@@ -217,7 +218,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     })
 }
 
-/// Skips a folder whose name no channel can have.
+/// Skips a folder whose name is not a valid channel name.
 fn support_from_wire(wire: &v1::SchemaSupport) -> Support {
     let read = |one: &v1::FolderChannel| Some((Name::parse(&one.channel).ok()?, one.newest_version));
     Support { folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect() }

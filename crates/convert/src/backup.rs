@@ -77,7 +77,8 @@ pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy:
         let ms = |length| {
             let length =
                 time::length(&length).ok_or_else(|| BadField::new(field, "is not a valid duration"))?;
-            // Rounded up, so that a tiny interval is refused and does not turn the schedule off.
+            // Round up. Otherwise an interval under 1 ms would become 0 and turn the schedule off, instead of being
+            // refused.
             Ok(u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
         };
         length.map(ms).transpose()

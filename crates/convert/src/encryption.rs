@@ -67,7 +67,7 @@ pub fn report(from: &Report) -> v1::EncryptionReport {
     }
 }
 
-/// A folder that is missing, or has a status that an agent cannot know, counts as not checked.
+/// Reads an agent's report. A folder counts as not checked unless the agent reports it as encrypted or not encrypted.
 pub(super) fn report_from_wire(wire: &v1::EncryptionReport) -> Report {
     let folder = |wire: &Option<encryption_report::Folder>| {
         let wire = wire.clone().unwrap_or_default();

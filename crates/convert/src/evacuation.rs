@@ -27,7 +27,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
         let operation = entry.operation.as_ref().and_then(|id| state.operations.get(id));
         operation.into_iter().flat_map(|operation| operation.steps.iter())
     };
-    // One tenant's operation restores the server for all.
+    // When a whole server is restored, one tenant's operation runs that step. Its warnings apply to every tenant on it.
     let shared = from.tenants.iter().flat_map(steps_of);
     let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
     let warnings = |entry: &Entry| match (&entry.progress, entry.method) {

@@ -51,8 +51,8 @@ pub fn database(
     // A report may show damage that State has not recorded yet.
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
-    // If a check has just found the damage gone, show it as pending until State agrees. The caller would otherwise take
-    // the old damage for that check's result.
+    // A check may have found the damage gone while State still records it. Show that check as pending until State
+    // is updated, or the caller would mistake the old damage for the new check's result.
     let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {

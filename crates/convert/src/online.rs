@@ -28,8 +28,8 @@ const SENTENCE_CHARS_MAX: usize = 400;
 const WAITING_FOR_CHARS_MAX: usize = 200;
 const VERIFIER_BYTES_MAX: usize = 256;
 
-/// Reads the options of a move, a drain or an upgrade. `None` if the cluster version predates options and the request
-/// does not need them.
+/// Reads the options of a move, a drain or an upgrade. Cluster versions before release 0.3 cannot store options. At
+/// such a version the result is `None`, unless the request sets a pause limit, a manual switch or `online_only`.
 pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
     let options = match wire {
         None => Options::default(),
@@ -108,8 +108,8 @@ fn options(from: Options) -> v1::MoveOptions {
     }
 }
 
-/// The status of a move, of a move's plan, or of an import that follows its source. `progress` is the open step's, if
-/// its agent is reporting.
+/// The status of a move, of a move's plan, or of an import that follows its source. `progress` is what the agent has
+/// reported about the running step, if anything.
 pub fn status(
     state: &State,
     operation: &Operation,
@@ -154,7 +154,8 @@ fn plan(from: &Plan) -> v1::MovePlan {
     }
 }
 
-/// Steps that follow a source report their own progress. For other steps it is derived from their byte counts.
+/// A step that replicates changes from the source reports a move's progress itself. For any other step, the progress is
+/// derived from its goal and its byte counts.
 fn move_progress(
     operation: &Operation,
     progress: Option<&Progress>,
@@ -190,7 +191,8 @@ fn move_progress(
         .filter(|progress| progress.unit == "bytes")
         .map_or((0, 0), |progress| (progress.done, progress.total));
     if total_bytes == 0 && current == Phase::Copying {
-        // A dump's size is not known in advance. Use the database's size, which is usually larger because of indexes.
+        // A dump's size is not known in advance. Estimate it by the database's size, which includes indexes and so is
+        // usually too high.
         let plan = online::of(operation).and_then(|known| known.plan.as_ref());
         total_bytes = plan.map(|plan| plan.database_bytes).filter(|bytes| *bytes > done_bytes).unwrap_or(0);
     }

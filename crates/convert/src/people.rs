@@ -31,8 +31,8 @@ impl People {
         (!page_token.is_empty()).then(|| v1::ListPeopleRequest { page_token, ..People::first_page() })
     }
 
-    /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The id is kept, because people can choose their
-    /// names.
+    /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The label includes the id, because a person could
+    /// choose the same name as another.
     pub fn label(&self, id: &str) -> Option<String> {
         let id = short_id(id);
         self.0.get(id).map(|profile| format!("{profile} ({id})"))

@@ -20,7 +20,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
 const CHECKSUM_BYTES_MAX: usize = 128;
-/// More than a channel's list of files can hold.
+/// More versions than a schema channel can have.
 const LATER_VERSIONS_MAX: usize = 20_000;
 const DIFFERENCE_CHARS_MAX: usize = 400;
 
@@ -191,7 +191,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
     }))
 }
 
-/// The input of the steps that put a backup in place on one group, and retire the database on another.
+/// The input of the steps that load a backup on a move's target group, and retire the database on its source group.
 fn arrival_input(
     operation: &Operation,
     source: &BackupRef,

@@ -18,7 +18,7 @@ pub const LIMIT_PATHS: [&str; 4] = ["region_policy", "class", "limits", "quota"]
 /// PostgreSQL's data and WAL disks, and one for each store that a cluster can have.
 const DISKS_MAX: usize = 2 + reeve_domain::backup::store::STORES_MAX;
 
-/// Adds to an update the limits that the mask names. The size of the database is left unknown.
+/// Adds the limits that `mask` names to an update. The database's current size, which a quota needs, is left unset.
 pub fn limits_from_wire(update: Update, from: &v1::Tenant, mask: &[String]) -> Result<Set, BadField> {
     let names = |path: &str| mask.iter().any(|named| named == path);
     let within = |bad: BadField| BadField::new(format!("tenant.{}", bad.field), bad.why);

@@ -12,7 +12,7 @@ use reeve_proto::v1;
 const ERROR_CHARS_MAX: usize = 400;
 const SEGMENT_NAME_BYTES: usize = 24;
 
-/// The times to which a tenant can be restored. Parts that touch are joined.
+/// The times to which a tenant can be restored. Ranges that touch or overlap are joined.
 pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow {
     let parts = window::including_former(state, tenant, now);
     let ranges = |is_confirmed: bool| {

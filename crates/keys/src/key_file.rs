@@ -23,7 +23,7 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// Reads a file. One that holds a secret must be readable by its owner only.
+    /// Reads a key file. If it holds a secret, only its owner may have access to it.
     pub fn read(path: &Path) -> Result<KeyFile, Error> {
         let file = KeyFile::read_any_mode(path)?;
         let metadata = std::fs::metadata(path).map_err(|source| unreadable(path, source))?;
@@ -95,12 +95,12 @@ impl KeyFile {
         older.iter().map(RecoveryKey::id).chain(roots).collect()
     }
 
-    /// The text of a file with only this recovery key. It cannot open key rings from before that key.
+    /// The text of a file that holds only this recovery key. Such a file cannot open rings that predate the key.
     pub fn with_only(key: &RecoveryKey) -> Zeroizing<String> {
         KeyFile::default().with_recovery_key(key, None)
     }
 
-    /// The text of a file with a new recovery key, this file's keys, and `first`.
+    /// The text of a file that holds a new recovery key, this file's keys, and `first`, the cluster's first root key.
     pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
         let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
         let mut add = |id: &str, key: &[u8; 32]| {

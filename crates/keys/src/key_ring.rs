@@ -21,7 +21,7 @@ use crate::root_key::fingerprint;
 use crate::wrap::Body;
 use crate::{Error, KeyFile, KeyProvider, RecoveryKey, RootKey, Secret, provider, random, recovery};
 
-/// A ring that could not be opened is not tried again for this long, however many key objects hold it.
+/// A ring that could not be opened is not tried again for this long. Many tenants' key objects may hold the same ring.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Decrypts secrets by key id, and encrypts them with the current root key.
@@ -90,7 +90,8 @@ impl KeyRing {
         let active = active.or_else(|| file.ring.clone());
         let keys = KeyRing::new(file);
         let opened = active.map_or(Ok(()), |ring| keys.activate(&Arc::new(ring)));
-        // The pending ring may have become active while the node was down, and the former provider may be gone.
+        // Try the pending ring too. It may have become active while the node was down, and the provider of the saved
+        // active ring may be gone.
         let Some(pending) = pending else {
             return opened.map(|()| keys);
         };
@@ -112,7 +113,8 @@ impl KeyRing {
         let Err(error) = provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key) else {
             return Ok(());
         };
-        // An exported ring in the key file may have a corrected address.
+        // The key file may hold an exported ring in which an operator has corrected the provider's address.
+        // Try that provider, unless it is the one that just failed.
         file.provider.take_if(|provider| *provider == ring.provider);
         file.recovery.clear();
         KeyRing::new(file).unlock(ring, None).map(drop).map_err(|_| error)
@@ -135,7 +137,8 @@ impl KeyRing {
 
     /// Decrypts a ring. Tries the key file, then the providers of the key file and of the active ring, then `trusted`.
     ///
-    /// A ring from a store is not authenticated yet, so credentials never go to the address that it names.
+    /// The ring's own provider is not called unless it is passed as `trusted`. A ring from a backup store is not
+    /// authenticated yet, so it could name an attacker's address, which would then receive the credentials.
     fn unlock(&self, ring: &Ring, trusted: Option<&Provider>) -> Result<Body, Error> {
         let file = self.inner.read().file.clone();
         let active = self.ring();
@@ -228,7 +231,8 @@ impl KeyRing {
         inner.file.recovery.clear();
     }
 
-    /// Makes the next ring. It calls that ring's provider twice: to encrypt, and to check that it decrypts.
+    /// Makes the next ring. It calls the new ring's provider twice: to encrypt the ring's key, and to check that the
+    /// result can be decrypted.
     pub fn next(&self, generation: u64, now: Stamp, edit: Edit) -> Result<Ring, Error> {
         let (active, roots) = {
             let inner = self.inner.read();
@@ -324,7 +328,7 @@ impl KeyProvider for KeyRing {
 
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
         let inner = self.inner.read();
-        // Data without an id belongs to the first key.
+        // A secret without a key id was encrypted with the cluster's first root key.
         let id = match sealed.parts().kid {
             "" => inner.first_id().unwrap_or("root.key"),
             id => id,
@@ -376,7 +380,7 @@ fn first_ring(key: &RootKey) -> (Ring, Body) {
 fn replace_provider(ring: &mut Ring, mut provider: Provider) -> Result<(), Error> {
     match provider.kind {
         ProviderKind::File => provider.key = provider::read_file(&provider)?.kid(),
-        // An alias can be pointed at a key that does not open the ring.
+        // Store the key's ARN, because an alias could later be pointed at a key that does not open the ring.
         ProviderKind::AwsKms => provider.key = provider::kms_arn(&provider)?,
         ProviderKind::Vault => {}
     }

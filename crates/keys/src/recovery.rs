@@ -1,7 +1,8 @@
 //! The recovery key: an X25519 key whose private half stays in a safe.
 //!
-//! Nodes encrypt each new ring for this key without holding its private half. The public half is kept inside the ring's
-//! encrypted body, so that an attacker who can read backups cannot forge a ring that the recovery key opens.
+//! Nodes encrypt each new ring for this key without holding its private half. Anyone with the public half could forge a
+//! ring that the recovery key opens. So the public half is kept inside the ring's encrypted body, where an attacker who
+//! can read backups does not see it.
 
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use reeve_domain::digest;

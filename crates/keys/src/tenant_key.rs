@@ -56,7 +56,7 @@ pub fn create(keys: &KeyRing, tenant: &TenantId) -> Result<Vec<u8>, Error> {
 pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKeys, Error> {
     let stored = stored_keys(keys, tenant, object)?;
     let current = stored.last().cloned().ok_or_else(|| damaged(tenant))?;
-    // Add the derived keys too, because a delayed write may have put back an older object that lacks them.
+    // Add the derived keys too. A delayed write may have replaced the object with an older one that lacks them.
     let mut others = with_derived(keys, stored)?;
     others.retain(|key| *key != current);
     others.reverse();
@@ -89,8 +89,8 @@ fn stored_keys(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<S
     Ok(plain.chunks(32).filter_map(secret).collect())
 }
 
-/// Adds a key for each of the ring's backup keys. They are derived rather than random, so that two agents that write
-/// one object at once write the same keys.
+/// Adds one tenant key for each backup key in the ring. The added keys are derived rather than random, so that two
+/// agents that write the same object concurrently write the same keys.
 fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, Error> {
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);

@@ -15,7 +15,8 @@ pub(crate) struct Body {
     pub recovery: Option<[u8; 32]>,
 }
 
-/// The additional authenticated data. It omits the provider, so that an operator can correct its address in a copy.
+/// The additional authenticated data. It omits the provider, so that an operator can correct the provider's address in
+/// an exported ring.
 fn aad(ring: &Ring) -> Vec<u8> {
     let ids: Vec<&str> = ring.keys.iter().map(|key| key.id.as_str()).collect();
     format!("key_ring/{}/{}/{}", ring.first, ring.generation, ids.join(",")).into_bytes()

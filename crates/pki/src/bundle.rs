@@ -14,13 +14,13 @@ struct Block<'a> {
     der: CertificateDer<'static>,
 }
 
-/// The roots that a chain carries; the one that issued it is first.
+/// The roots in a chain. The root that signed the chain's issuing CA comes first.
 pub fn of_chain(chain_pem: &str) -> String {
     join(blocks(chain_pem).iter().skip(2))
 }
 
 /// The roots to trust after the registry has returned this chain: the chain's roots, plus the roots of other clusters
-/// in `trusted_pem`. If this cluster's roots have not changed, `trusted_pem` is returned as it is.
+/// in `trusted_pem`. If this cluster's roots have not changed, `trusted_pem` is returned unchanged.
 pub fn updated(trusted_pem: &str, chain_pem: &str) -> String {
     let carried = of_chain(chain_pem);
     let wanted = blocks(&carried);
@@ -31,7 +31,7 @@ pub fn updated(trusted_pem: &str, chain_pem: &str) -> String {
     }
 }
 
-/// Whether a chain is from this issuing CA, and the cluster's roots in `trusted_pem` are exactly these.
+/// Whether the chain's issuing CA is `issuing_pem`, and this cluster's roots in `trusted_pem` are exactly `roots_pem`.
 pub fn is_current(chain_pem: &str, trusted_pem: &str, issuing_pem: &str, roots_pem: &str) -> bool {
     let (chain, issuing, roots) = (blocks(chain_pem), blocks(issuing_pem), blocks(roots_pem));
     let (own, _) = split(trusted_pem, &roots);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::{Authority, Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca, token};
 
-    /// Returns a chain that is issued under the first root and carries all roots, and its issuing CA.
+    /// Returns a chain and its issuing CA. The chain carries all the roots, and is issued under the first.
     fn chain(roots: &[&Authority]) -> (String, String) {
         let now = SystemTime::now();
         let issuing = ca::issuing(roots[0], "hospital", now).unwrap();

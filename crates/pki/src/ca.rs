@@ -29,11 +29,11 @@ pub const SERVICE_TTL: Duration = DAY;
 pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3_600);
 /// By default, how long a person can go without running a command before their certificate expires.
 pub const PERSON_IDLE: Duration = Duration::from_secs(DAY.as_secs() * 30);
-/// The CLI renews its certificate when that is older than this.
+/// The CLI renews its certificate once the certificate has this age.
 pub const CLI_RENEWS_AFTER: Duration = Duration::from_secs(3_600);
 pub const PERSON_TTL: Duration = PERSON_IDLE.saturating_add(CLI_RENEWS_AFTER);
-/// How far a certificate's start is backdated. It tolerates an issuer whose clock is an hour ahead and a verifier whose
-/// clock is an hour behind, and such certificates stay valid after the clocks are corrected.
+/// How far a certificate's start is backdated. The certificate is then accepted even if the issuer's clock is an hour
+/// ahead and the verifier's clock is an hour behind.
 pub const SKEW: Duration = Duration::from_secs(3 * 3_600);
 const SERIAL_BYTES: usize = 20;
 const COMMON_NAME_BYTES_MAX: usize = 64;

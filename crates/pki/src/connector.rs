@@ -124,7 +124,8 @@ pub fn channel(
 pub struct Connector {
     tls: TlsConnector,
     timeout: Duration,
-    /// How often the timeout has doubled. It starts short for dead nodes, and grows so that distant ones are reached.
+    /// How many times the timeout has doubled. A short first timeout detects a dead node quickly, and the longer ones
+    /// leave time to reach a distant node.
     doublings: Arc<AtomicU32>,
 }
 

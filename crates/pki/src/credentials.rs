@@ -189,7 +189,8 @@ impl Held {
             spiffe,
             revoked: Arc::default(),
             leaf,
-            // One file may hold both the chain and its key, and the chain is sent to the registry.
+            // Keep only the certificates: the file may also hold the private key, and the chain is sent to the
+            // registry.
             chain_pem: super::bundle::only_certificates(chain_pem).into(),
             roots_pem: super::bundle::only_certificates(roots_pem).into(),
         })
@@ -232,8 +233,8 @@ pub(crate) fn certificates(pem: &str, what: &'static str) -> Result<Vec<Certific
     }
 }
 
-/// Checks a chain against the trusted roots, to report early what every peer would refuse. It is checked at the
-/// midpoint of its lifetime, so that an expired certificate can still be loaded and then renewed.
+/// Checks a chain against the trusted roots, so that a chain that every peer would refuse fails at load time. The check
+/// uses the midpoint of the leaf's lifetime, so that an expired certificate can still be loaded and then renewed.
 fn leads_to_roots(
     chain: &[CertificateDer<'_>],
     leaf: &Certificate,

@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
-/// Why a CA file cannot be used. It quotes nothing of the file, which may hold a private key.
+/// Why a CA file cannot be used. The messages never quote the file, because it may hold a private key.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it cannot be read: {0}")]

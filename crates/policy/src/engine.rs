@@ -146,7 +146,7 @@ impl Scope {
         position.is_none_or(|at| self.known.is_restricted[*at])
     }
 
-    /// The age of the sign-in, if a rule uses it. Verdicts can change when it does.
+    /// The minutes since the caller signed in, if a rule uses them. Verdicts can change when this value changes.
     pub fn sign_in_minutes(&self) -> Option<u64> {
         self.known.subject.sign_in_minutes
     }
@@ -154,8 +154,8 @@ impl Scope {
     /// Resources with the same key get the same verdicts.
     pub fn key(&self, resource: &Resource) -> ResourceKey {
         let engine = &self.engine;
-        // Rules can only compare labels with string literals, and no other attribute contains a '='. So all labels that
-        // no rule spells out behave alike.
+        // Labels that no rule spells out all get the same verdicts, so they are replaced by `OTHER`. This holds because
+        // a rule can match a label only against a string literal: no other attribute contains a '='.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
             if engine.words.contains(&label) { label } else { OTHER.to_owned() }
@@ -182,7 +182,7 @@ impl Scope {
         let mut has_other = false;
         for (key, value) in labels {
             let end = text.len();
-            // No label holds a line break.
+            // A line break is a safe separator, because no label contains one.
             text.extend(["\n", key, "=", value]);
             if !engine.words.contains(&text[end + 1..]) {
                 text.truncate(end);

@@ -14,7 +14,7 @@ use crate::{ActionSpec, ResourceKey, Subject, Verdict};
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 
-/// Evaluates the rules without approval, and if that is forbidden, with it.
+/// Evaluates the rules for an unapproved request. If they forbid it, evaluates them again as if it were approved.
 pub(crate) fn verdict(
     rules: &[&Rule],
     subject: &Subject,

@@ -3,7 +3,7 @@
 //! ```text
 //! text ─► validate ─► stored ─► Engine (once per set of policies) ─► Scope (once per caller) ─► Verdict
 //! ```
-//! Roles are the permits, so a policy has only `forbid` rules. A rule that cannot be evaluated forbids.
+//! Only roles grant access, so a policy has only `forbid` rules. A rule that cannot be evaluated forbids the request.
 
 mod engine;
 mod evaluate;

@@ -11,8 +11,8 @@ use crate::ActionSpec;
 
 /// The maximum depth of an expression. Each `&&` and `||` of a chain counts.
 const DEPTH_MAX: usize = 40;
-/// The stack size for Cedar's parser and validator. They recurse, and build the syntax tree before its depth is
-/// checked.
+/// The stack size for Cedar's parser and validator. It is large because they recurse, and Cedar checks the depth of an
+/// expression only after it has built the syntax tree.
 const STACK_BYTES: usize = 256 << 20;
 
 /// Why a policy cannot be applied.

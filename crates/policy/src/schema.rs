@@ -43,8 +43,8 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
     rule::with_large_stack(|| {
         let rules = rule::parse("", text)?;
         rules.iter().try_for_each(|rule| check_names(actions, rule))?;
-        // Cedar checks each rule once per action. All actions have the same types, so it is enough to check those that
-        // a rule names, and one for each combination of groups.
+        // Cedar validates each rule once per action in the schema. All actions have the same types, so a smaller schema
+        // is enough: the actions that a rule names, plus one action for each combination of action groups.
         let mut kinds = BTreeSet::new();
         let is_named = |action: &ActionSpec| rules.iter().any(|rule| rule.words.contains(action.name));
         let needed = actions.iter().filter(|action| kinds.insert(action.groups.clone()) || is_named(action));

@@ -83,7 +83,7 @@ struct Hasher {
 
 /// The size of the buffer.
 const GATHERED_MAX: usize = 1024;
-/// `between` is called after this many buffers, which take about a quarter of a millisecond.
+/// `between` is called after this many buffers. Hashing them takes about a quarter of a millisecond.
 const PIECE: usize = 128;
 /// The size of a value's tag and length.
 const HEAD: usize = 9;

@@ -8,7 +8,7 @@ use arrayvec::ArrayString;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Milliseconds since the Unix epoch, as the leader wrote them into an entry. Never goes back.
+/// Milliseconds since the Unix epoch, as the leader wrote them into a log entry. An entry's time never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp(pub u64);
 
@@ -85,7 +85,8 @@ number!(
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal, $digits:literal) => {
         $(#[$doc])*
-        // Stored inline: maps copy their keys on each change, and an `Arc<str>` would update its count each time.
+        // Stored inline: maps clone their keys on each change, and each clone of an `Arc<str>` would update its
+        // reference count.
         #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
         pub struct $name(ArrayString<{ $prefix.len() + $digits }>);
 
@@ -257,12 +258,12 @@ hex_id!(
 );
 
 impl BackupId {
-    /// The id of the backup that an operation takes: it has the same digits.
+    /// The id of the backup that an operation takes. It has the same digits as the operation's id.
     pub fn of(operation: &OperationId) -> BackupId {
         BackupId::from_random(u64::from_str_radix(operation.digits(), 16).unwrap_or_default())
     }
 
-    /// The id of another backup of the same operation. It has other digits.
+    /// The id of an operation's second backup. Its digits are those of the operation's id with all bits inverted.
     pub fn second_of(operation: &OperationId) -> BackupId {
         BackupId::from_random(!u64::from_str_radix(operation.digits(), 16).unwrap_or_default())
     }

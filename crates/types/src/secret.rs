@@ -5,7 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A secret that was encrypted before it was proposed. Its `aad` names where it belongs, so two cannot be swapped.
+/// A secret that was encrypted before it entered the Raft log. Its `aad` names what the secret belongs to, so two
+/// secrets cannot be swapped.
 ///
 /// It uses a single allocation, because a registry holds three for each tenant.
 #[derive(Clone, PartialEq, Eq)]

@@ -25,20 +25,20 @@ impl Versions {
 impl fmt::Display for Versions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Versions { min: 0, max: 0 } => write!(f, "none that it told"),
+            Versions { min: 0, max: 0 } => write!(f, "none reported"),
             Versions { min, max } if min == max => write!(f, "{min}"),
             Versions { min, max } => write!(f, "{min} to {max}"),
         }
     }
 }
 
-/// The oldest version that a release wrote. A node refuses to run a cluster at a lower one.
+/// The oldest version that a release wrote. A node refuses to run a cluster whose version is lower.
 pub const OLDEST: u32 = 8;
-/// The version of a `Found` command that names none.
+/// The cluster version after a `Found` command that names no version.
 pub const FIRST: u32 = 1;
 
-// The three versions below predate `OLDEST`. A node can still write the layouts from before them, because its version
-// is 0 until it has applied `Found`.
+// The three versions below predate `OLDEST`, but are still needed: a node's version is 0 until it has applied `Found`,
+// and until then it writes the older layouts.
 
 /// From this version on, a node's snapshot holds State in pieces.
 pub const PIECES: u32 = 5;

@@ -125,8 +125,8 @@ impl History {
         }
     }
 
-    /// Checks the expiry against the auditor's own retention, because an attacker in the registry could shorten the
-    /// signed one.
+    /// Checks that no records expired too early. It uses the auditor's own retention period, because an attacker in the
+    /// registry could sign checkpoints with a shorter period.
     fn check_expiry(&self, trust: &Trust, now: Stamp, report: &mut Report) {
         let through = self.expiry.held.values().copied().fold(self.expiry.through, u64::max);
         if through == 0 {

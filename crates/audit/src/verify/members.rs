@@ -1,6 +1,7 @@
 //! Verifies members' segments: that they form the signed chains, and that each part is there and unchanged.
 //!
-//! A signed head fixes the hashes of the segments before it, so the certificates in them need no trusted root.
+//! The certificates in the segments are not checked against a trusted root. That is unnecessary, because a checkpoint
+//! signs the head of each chain, and the head's hash covers all earlier segments.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -73,7 +74,8 @@ pub(super) async fn verify(
     Ok(())
 }
 
-/// One member's signed heads. Segments are identified by their entry numbers.
+/// One member's signed heads. Each stored segment has an entry, an object that lists its parts. Segments are identified
+/// by the numbers of their entries.
 struct Chain<'a> {
     member: &'a str,
     /// The signed heads by entry number, each with the number of its checkpoint.

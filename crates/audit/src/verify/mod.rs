@@ -25,7 +25,8 @@ pub struct Trust {
     pub accepted: BTreeSet<u64>,
     /// Records younger than this must not have expired.
     pub retention_days: u32,
-    /// The members whose records are verified, for when the others' stores are not given. `None` means all.
+    /// The members whose records are verified. `None` means all. An auditor who lacks some regional stores leaves out
+    /// the members that write to them.
     pub members: Option<BTreeSet<String>>,
 }
 
@@ -135,7 +136,7 @@ impl Object<'_> {
     }
 }
 
-/// The objects below a folder, sorted by name. If two stores have the same name, the later store wins.
+/// The objects below a folder, sorted by name. If several stores have an object of one name, the last store's is used.
 async fn list<'a>(stores: &'a [Store], folder: &str) -> Result<Vec<Object<'a>>, StoreError> {
     let mut found = BTreeMap::new();
     for store in stores {

@@ -27,7 +27,7 @@ pub(super) async fn verify(
     let mut by_shard: BTreeMap<&str, Vec<&Object>> = BTreeMap::new();
     by_shard.extend(history.shards.keys().map(|shard| (shard.as_str(), Vec::new())));
     for object in &listed {
-        // An expired object may be deleted at any moment.
+        // Skip expired objects, because the registry may delete them at any moment.
         let parsed = objects::parse_records(&object.name);
         if let Some((_, shard)) = parsed.filter(|(number, shard)| *number > history.expiry.of(shard)) {
             by_shard.entry(shard).or_default().push(object);
@@ -78,7 +78,8 @@ fn head_before(record: &Record) -> Head {
     Head { sequence: record.sequence.saturating_sub(1), chain: record.previous }
 }
 
-/// Walks back from each signed head to an earlier signed head. If that is not the previous one, the shard has forked.
+/// Walks back from each signed head of a shard until it reaches an earlier signed head. If it reaches any head but the
+/// one signed just before, the shard has forked.
 fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, report: &mut Report) {
     let (mut signed, mut last) = (HashSet::from([Hash::default()]), Head::default());
     for &(number, head) in history.shards.get(shard).into_iter().flatten() {

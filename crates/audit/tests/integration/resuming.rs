@@ -14,7 +14,7 @@ async fn a_new_leader_continues_after_a_checkpoint_that_was_not_recorded_or_not_
     assert_eq!(registry.write().await.unwrap().checkpoint.number, 2);
     assert_eq!(registry.files(&["registry/000000000002/"]).len(), 3);
 
-    // An attempt that stops after its records.
+    // Simulate a writer that stops after it has stored the records, before the checkpoint.
     registry.record(B, "ann");
     registry.write().await.unwrap();
     fs::remove_file(&registry.files(&["checkpoints/000000000003"])[0]).unwrap();
@@ -66,7 +66,7 @@ async fn a_checkpoint_that_was_removed_or_planted_stays_visible() {
 
 #[tokio::test]
 async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
-    // A backup from before the first checkpoint has no key.
+    // A registry backup from before the first checkpoint lacks the signing key, so the restored registry has a new one.
     for has_key in [true, false] {
         let mut lost = Registry::new();
         lost.record("fleet", "ann");
@@ -78,7 +78,7 @@ async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
 
         restored.state.cluster.id = "second".into();
         restored.seed += u8::from(!has_key);
-        // The registry finds the member's head in the store.
+        // A real restored registry reads the member's head from the store. Here it is copied.
         (restored.state.audit_store, restored.member_head) =
             (lost.state.audit_store.clone(), lost.member_head.clone());
         restored.now = lost.now;

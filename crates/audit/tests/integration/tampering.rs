@@ -148,7 +148,7 @@ async fn a_history_that_was_written_and_signed_again_is_found() {
     let (other_key, _) = three_days("bob", 2).await;
     assert_eq!(kinds(&other_key.verify(&honest.trust(None)).await), [Kind::UnknownKey]);
 
-    // An attacker in the registry has its key. Only the auditor's own checkpoint reveals the rewrite then.
+    // An attacker in the registry has the signing key. Then only the auditor's own checkpoint reveals the rewrite.
     let (same_key, _) = three_days("bob", 1).await;
     assert_eq!(kinds(&same_key.verify(&honest.trust(None)).await), []);
     assert_eq!(kinds(&same_key.verify(&honest.trust(checkpoints.first())).await), [Kind::Rewritten]);

@@ -23,7 +23,7 @@ use reeve_proto::v1::manage_replication_request::Action as WireAction;
 
 /// More standbys than a group can have, because a primary may still list members that were just removed.
 const STANDBYS_MAX: usize = 16;
-/// More slots than a group has streams, because a standby may still have the slots of earlier generations.
+/// More slots than a group has change streams, because a standby may still have slots that the streams used earlier.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
@@ -43,7 +43,7 @@ pub struct ReportDetails {
     pub lost_slots: BTreeSet<Name>,
     /// The revision of the last reinit request that the member has carried out.
     pub reinit_revision: Revision,
-    /// A primary: the changes of admission up to this one are in effect.
+    /// A primary: the revision up to which PostgreSQL enforces the changes to which tenants may connect.
     pub admitted_revision: Revision,
     /// A standby: the change streams' slots that it could use after a promotion.
     pub synced_slots: BTreeSet<String>,
@@ -52,7 +52,7 @@ pub struct ReportDetails {
 }
 
 impl ReportDetails {
-    /// The end of the diverged WAL that it reports, unless an operator has dismissed that.
+    /// The end of the diverged WAL that the member reports. `None` if an operator has dismissed that WAL.
     pub fn undismissed_wal(&self, replication: &Replication, member: &Name) -> Option<Lsn> {
         let wal = self.diverged.as_ref()?;
         let end = Lsn(wal.from_lsn.saturating_add(wal.bytes));
@@ -92,7 +92,7 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
     }
 }
 
-/// Reads a report. Texts are shortened rather than refused, because the report also renews a lease.
+/// Reads a report. A text that is too long is truncated, because refusing the report would stop its lease renewal.
 pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
     let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
     let role = match wire.role() {
@@ -171,7 +171,8 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
-    // List forgotten members too, because a member that has peers does not start as a primary by itself.
+    // Also list the members that the group still waits for, but that have not joined again. Otherwise the caller could
+    // see no peers, and would start as a primary by itself.
     let forgotten = replication
         .forgotten_members()
         .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });

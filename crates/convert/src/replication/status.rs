@@ -135,7 +135,8 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
             both.map(|(end, own)| end.saturating_sub(own))
         }
     };
-    // PostgreSQL's `replay_lag` freezes when the standby stops replying, and keeps its old value after it catches up.
+    // PostgreSQL's `replay_lag` needs two corrections. It stops growing when the standby stops replying, so the time
+    // since the standby stalled is a lower bound. And it keeps its last value after the standby has caught up.
     let replay_lag_ms = upstream.zip(replay_lag_bytes).map(|(status, bytes)| {
         let measured = leader.and_then(|leader| view.details.get(leader)?.replay_lags_ms.get(name));
         match bytes {
@@ -156,7 +157,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         in_quorum: replication.quorums.iter().all(|quorum| quorum.standbys.contains(name)),
         readable: replication.readable.contains(name),
         lag_bytes,
-        // A protobuf Duration holds 10,000 years, and an agent may report more.
+        // Cap the value: a protobuf Duration holds at most 10,000 years, and an agent could report more.
         last_wal: standby.map(|r| time::duration(Duration::from_millis(r.quiet_ms.min(1 << 40)))),
         reinit_pending: replication
             .reinit

@@ -117,7 +117,7 @@ fn no_byte_of_a_record_can_be_changed() {
         let Ok(read) = RecordExport::from_bytes(&flipped) else {
             continue;
         };
-        // The export's agent name is not signed, so check only flips that changed a record.
+        // The agent's name in the export is not signed, so check only flips that changed a record.
         for record in read.records.iter().filter(|record| **record != made) {
             assert!(verifier.open(record).is_err(), "byte {at} was flipped, and the record still verified");
         }

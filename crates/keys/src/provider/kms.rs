@@ -40,7 +40,8 @@ async fn send(provider: &Provider, action: &str, mut body: Value) -> Result<Repl
         instance_role: provider.auth == Auth::InstanceRole,
         ..S3Settings::default()
     };
-    // An operator's machine has none of the nodes' files, and uses the environment.
+    // Use the credential files if they exist. An offline command on an operator's machine lacks these files, and takes
+    // the credentials from the environment.
     if std::path::Path::new(&provider.access_key_file).exists() {
         settings.access_key_file = provider.access_key_file.clone().into();
         settings.secret_key_file = provider.secret_file.clone().into();
@@ -53,7 +54,9 @@ async fn send(provider: &Provider, action: &str, mut body: Value) -> Result<Repl
     let credential = source.get_credential().await.map_err(|error| error_chain(&error))?;
     let texts = [Some(&credential.key_id), credential.token.as_ref()];
     if texts.into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err("the access key or the session token holds a character that none has".to_owned());
+        return Err(
+            "the access key or the session token contains a character that is not visible ASCII".to_owned()
+        );
     }
 
     let url = url_of(provider)?;

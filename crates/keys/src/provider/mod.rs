@@ -204,12 +204,12 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
     let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
     let pem = match more.and_then(|path| read(&path).ok()) {
-        // An operator's machine has none of the nodes' files.
+        // Ignore a CA file that cannot be read: it exists on the nodes, but not on an operator's machine.
         Some(more) => format!("{}\n{more}", own.unwrap_or_default()),
         None => own?,
     };
     match provider.ca_file() {
-        // An empty string would mean trusting the public CAs.
+        // Refuse an empty file, because with an empty PEM text the client would trust the public CAs.
         Some(path) if pem.is_empty() => Err(format!("{path} is empty")),
         _ => Ok(pem),
     }

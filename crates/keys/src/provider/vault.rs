@@ -60,7 +60,7 @@ pub(super) async fn read_secret(provider: &Provider, name: &str) -> Result<Zeroi
 
 async fn secret_fields(provider: &Provider, token: &Token) -> Result<Value, String> {
     let given = provider.key.trim_matches('/');
-    // Look up the engine's version as `vault kv get` does. Any token that may read the secret may do this.
+    // Look up the engine's version as `vault kv get` does. The lookup needs no permission beyond reading the secret.
     let engine = format!("sys/internal/ui/mounts/{given}");
     let engine = send(provider, &engine, Some(token), None).await?.body;
     let is_versioned = engine["data"]["options"]["version"] == "2";
@@ -80,7 +80,7 @@ async fn secret_fields(provider: &Provider, token: &Token) -> Result<Value, Stri
 
 async fn log_out(provider: &Provider, token: &Token) {
     if token.is_from_login {
-        // A token that cannot be revoked, such as a batch token, expires.
+        // Ignore a failure. A token that cannot be revoked, such as a batch token, expires by itself.
         let _ = send(provider, "auth/token/revoke-self", Some(token), Some(&json!({}))).await;
     }
 }
@@ -97,7 +97,7 @@ async fn token(provider: &Provider) -> Result<Token, String> {
     let path = &provider.secret_file;
     let text = match std::fs::read_to_string(path) {
         Ok(text) => Zeroizing::new(text),
-        // An operator's machine has none of the nodes' files.
+        // The file exists on the nodes, but not on an operator's machine. Use `VAULT_TOKEN` there.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let token = std::env::var("VAULT_TOKEN").ok().filter(|token| !token.is_empty());
             let missing = || format!("{path:?} does not exist, and VAULT_TOKEN is not set");
@@ -129,7 +129,8 @@ async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<Strin
         return Err(why.clone());
     }
     let reply = send(provider, &path, None, Some(body)).await?;
-    // A role that is already locked gets a 403. The lockout is temporary, so that login may be retried.
+    // Vault answers 400 to a wrong secret, and 403 if the role is already locked. The lockout is temporary, so a login
+    // that got a 403 may be retried.
     let counts_towards_lockout = provider.auth == Auth::Approle && reply.status == 400;
     match accepted(&path, reply) {
         Err(why) if counts_towards_lockout => {

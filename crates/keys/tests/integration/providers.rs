@@ -39,7 +39,7 @@ fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     for file in [exported, by_hand] {
         assert_eq!(*given(file).open_export(&sealed, later.as_deref(), "backup").unwrap(), b"data");
     }
-    // The address in a ring from a store is never called.
+    // A ring from a backup store is not trusted, so the provider that it names is never called.
     assert!(matches!(given(file(1)).learn(&ring), Err(Error::Locked(_))));
     ring
 }

@@ -20,7 +20,7 @@ struct ConnectionState {
     is_cut: AtomicBool,
     connection: AtomicWaker,
     is_watched: AtomicBool,
-    /// The sends in flight, counted by the phase in which they began. Each stall check switches to the other phase.
+    /// The sends in flight, counted by the value that `phase` had when they began. Each stall check flips `phase`.
     in_flight: [AtomicUsize; 2],
     phase: AtomicUsize,
 }

@@ -1,10 +1,12 @@
 //! Limits a listener's connections and concurrent handshakes, in total and for each caller.
 //!
-//! A connection over the limit is admitted briefly, so that the client learns why and when to retry; when those slots
-//! are taken too, it is closed at once. A connection that has sent nothing holds no handshake permit, and the oldest is
-//! dropped to admit a new one. Agents and nodes have reserved slots, so they can connect when other callers fill the
-//! listener. A handshake holds no permit while it waits for the client's next message, so a stalled one does not delay
-//! other clients at the same address.
+//! - A connection over the limit gets a rejection slot for a moment, so that the client learns why and when to retry.
+//!   If no rejection slot is free, the connection is closed at once.
+//! - Connections that have sent nothing wait in a bounded queue, without a handshake permit. When the queue is full,
+//!   the oldest is dropped.
+//! - Agents and nodes have reserved slots, so they can connect when other callers fill the listener.
+//! - A handshake holds no permit while it waits for the client's next message, so a stalled handshake does not delay
+//!   other clients at the same address.
 //!
 //! ```text
 //! accepted ─► address permit ─► pre-handshake (bounded; oldest dropped) ─► hello ─► handshake ─► principal permit
@@ -31,8 +33,8 @@ use crate::spiffe::{Kind, SpiffeId};
 /// How many over-limit connections are admitted just to be told of the limit, in total and from one network.
 const REJECTING_MAX: usize = 256;
 const REJECTING_PER_ADDRESS: usize = 64;
-/// The extra slots for agents and nodes, in total and for one principal. The listener's owner must leave file
-/// descriptors for them.
+/// The extra slots for agents and nodes, in total and for one principal. The process needs file descriptors for these
+/// slots in addition to `ConnectionLimits::connections`.
 pub const RESERVED_MAX: usize = 512;
 const RESERVED_EACH: usize = 16;
 /// The number of per-address handshake semaphores. Addresses are hashed onto them, so some share one.
@@ -186,8 +188,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Waits for the ClientHello, then runs the handshake. Each poll of the handshake holds the address's permit and
-    /// then a global one. No permit is held while waiting for the client.
+    /// Waits for the ClientHello, then runs the handshake. Each poll of the handshake takes a permit for the address
+    /// and then a global permit. No permit is held while waiting for the client.
     pub(crate) async fn shake<H, T, F: Future<Output = io::Result<T>>>(
         &self,
         address: IpAddr,

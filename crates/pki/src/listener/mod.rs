@@ -234,8 +234,8 @@ impl AsyncWrite for TlsConn {
     }
 
     /// Vectored writes are off on purpose. With them, h2 flushes each response over 256 bytes separately. Without them,
-    /// it buffers responses of up to 1 KiB, so that one TLS record and one system call carry many. TLS would copy the
-    /// buffers into a record anyway.
+    /// h2 buffers responses of up to 1 KiB, so that one TLS record and one system call carry many responses. Vectored
+    /// writes would not save a copy, because TLS copies the buffers into a record anyway.
     fn is_write_vectored(&self) -> bool {
         false
     }

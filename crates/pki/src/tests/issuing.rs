@@ -36,7 +36,7 @@ fn a_corrupted_request_never_certifies_another_key() {
     let csr = KeyRequest::generate().unwrap().csr_pem;
     let honest = spki(issue(&csr).unwrap());
     let der = CertificateSigningRequestDer::from_pem_slice(csr.as_bytes()).unwrap().to_vec();
-    // The algorithm and the signature follow the signed part. The parser may tolerate a flipped tag there.
+    // The last bytes hold the algorithm and the signature, and are not signed. The parser may tolerate a flip there.
     let signed = der.len() - 90;
     for at in 0..der.len() {
         let mut bent = der.clone();

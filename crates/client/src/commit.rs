@@ -14,8 +14,9 @@ use tracing::{
     span,
 };
 
-/// Fails in a transaction that has failed, where COMMIT would roll back and report success. It also runs the deferred
-/// triggers, so that any warning during COMMIT is PostgreSQL's own, in whatever language.
+/// Runs before COMMIT, for two reasons. It fails if the transaction has already failed, whereas COMMIT would roll back
+/// and report success. And it runs the deferred triggers now, so that they cannot warn during COMMIT. Any warning then
+/// comes from PostgreSQL itself, and need not be recognized by its text, which may be translated.
 const PREPARE: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL client_min_messages = warning";
 
 /// Why [`commit`] did not succeed.

@@ -58,7 +58,8 @@ pub async fn join_agent(
     join_as(nodes, token, own, postgres, postgres_hosts, false).await
 }
 
-/// Joins an agent of an external group. Its server certificate is for its own `hosts`, and not for the provider's.
+/// Joins an agent of an external group, whose PostgreSQL a provider runs. The server certificate is for the agent's own
+/// `hosts`, not for the provider's.
 pub async fn join_external_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -115,7 +116,7 @@ pub async fn enroll_with_oidc(
         csr_pem: own.csr_pem.clone(),
         oidc_token: oidc_token.trim().to_owned(),
     };
-    // Of two pinned roots, usually only one has issued the nodes' certificates.
+    // A token may pin two roots. Usually only one has issued the nodes' certificates, so try both.
     let attempts = token.pins().map(|pin| enroll_under(nodes, pin, order.clone(), own));
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut failure = unanswered();

@@ -20,8 +20,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL means
-    /// its host, and a name with non-ASCII letters its `xn--` form.
+    /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL is
+    /// reduced to its host, and a name with non-ASCII letters is converted to its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
         claim::domain(host).map(|d| Selector::of(Claim::Domain(d))).map_err(|e| invalid("domain", e))
     }
@@ -71,7 +71,7 @@ impl Selector {
         claim::claim(&self.claim)
     }
 
-    /// None for a kind that a newer registry knows and this client does not.
+    /// Returns `None` for a kind of claim that a newer registry knows and this client does not.
     pub(crate) fn from_wire(claim: &v1::Claim) -> Option<Selector> {
         claim::claim_from_wire("claims", Some(claim)).ok().map(Selector::of)
     }

@@ -55,7 +55,7 @@ impl Feed {
         self.say(Event::Bookmark(Bookmark { freshness: Some(freshness) }));
     }
 
-    /// Discards all due credential farewells, as if the registry had received them.
+    /// Discards the pending acknowledgements for forgotten tenants' credentials, as if the registry had received them.
     pub fn hear_farewells(&self) {
         while self.0.pools.held().farewell().now_or_never().is_some() {}
     }

@@ -1,7 +1,7 @@
 //! Carries several byte streams and some messages over one connection, between `reeve rollout exec` and an agent.
 //!
 //! A frame is a kind (1 byte), a stream id and a length (4 bytes each, big-endian), and that many bytes. Only one side
-//! opens streams. Each data frame is acknowledged once it is passed on, so a stream that is not read holds up no other.
+//! opens streams. Each stream has its own window of unacknowledged data frames, so an unread stream blocks no other.
 
 use std::collections::HashMap;
 use std::io;
@@ -79,8 +79,8 @@ impl Tunnel {
         Some(stream)
     }
 
-    /// Sends a message of at most [`FRAME_BYTES_MAX`] bytes. It may be lost if this end is dropped, so let the receiver
-    /// close the tunnel.
+    /// Sends a message of at most [`FRAME_BYTES_MAX`] bytes. The message is only queued, and may be lost if this end is
+    /// dropped. After a last message, wait for the other end to close the tunnel.
     pub async fn send(&self, message: &[u8]) {
         self.shared.send(MESSAGE, 0, message).await;
     }
@@ -99,7 +99,7 @@ impl Drop for Tunnel {
 
 impl Shared {
     async fn send(&self, kind: u8, id: u32, payload: &[u8]) {
-        // The reader notices a connection that has ended.
+        // Ignore the error: if the connection has ended, the reading task reports that.
         let _ = self.outgoing.send(frame(kind, id, payload)).await;
     }
 

@@ -5,7 +5,7 @@
 //! use reeve_client::v1::resolver_service_client::ResolverServiceClient;
 //! ```
 
-#![allow(hidden_glob_reexports, reason = "what is hidden here is what must not be seen from here")]
+#![allow(hidden_glob_reexports, reason = "empty modules shadow the generated clients and servers")]
 
 pub use reeve_proto::v1::*;
 

@@ -32,8 +32,8 @@ use crate::trace::{debug, warn};
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
 /// A stream that is silent for this long is abandoned. It is three times the bookmark interval.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The watch leaves a node that has had no contact with a quorum for this long. It is longer than an election and
-/// shorter than a lease.
+/// The watch leaves a node that has had no contact with a quorum for this long. This is longer than an election, and
+/// shorter than the time for which cached entries stay valid (`LEASE`).
 const STALENESS_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -120,7 +120,8 @@ impl Watch {
             if let Some(ended) = self.take(message, now) {
                 return ended;
             }
-            // Do not leave during a listing: it may just be queued, and would be queued again on the next node.
+            // Do not switch nodes during a listing. The node may only have queued the listing, and the next node would
+            // queue it again.
             if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
                 return self.leave(node, "it has been out of contact with a quorum for too long");
             }

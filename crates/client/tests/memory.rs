@@ -1,7 +1,7 @@
 //! Measures the memory needed to cache every tenant of a fleet, with a counting allocator.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
-#![allow(unsafe_code, reason = "an allocator that counts is one line around the system's")]
+#![allow(unsafe_code, reason = "the counting allocator only forwards to the system allocator")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -36,7 +36,7 @@ const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
 /// From this many tenants on, the fixed cost of the fifty groups is negligible.
 const FEW: u64 = 10_000;
-/// More tenants than a fleet keeps pools or credential leases for.
+/// More tenants than a fleet keeps pools or credential leases for, so that opening this many pools fills both.
 const SOME: u64 = 2_000;
 /// The size limit of one core's local cache, regardless of the number of tenants.
 const COPIES_BYTES_MAX: usize = 550_000;

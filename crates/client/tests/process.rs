@@ -10,7 +10,7 @@ use reeve_client::{
 use reeve_local::{fake_agent, tenants, until};
 use sqlx::PgPool;
 
-/// Two more tenants than a fleet with one pool tracks credentials for.
+/// A fleet with `pools_max: 1` tracks the credentials of eight tenants. This is two more.
 const TENANTS: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 

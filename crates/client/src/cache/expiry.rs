@@ -23,8 +23,8 @@ pub(super) struct CacheTime(pub(super) i64);
 pub(super) struct Stamp {
     /// The latest time at which the entry is known to have been current.
     as_of: CacheTime,
-    /// The revision, the offset of the entry's key in the tenant's packed strings, and the `guarded` flag. They are
-    /// packed to save memory, because a tenant typically has two stamps.
+    /// Three values in one word: the revision, the offset of the entry's key in the tenant's packed strings, and the
+    /// `guarded` flag (see `new`). Packing saves memory, because each of a tenant's claims has a stamp.
     packed: u64,
 }
 

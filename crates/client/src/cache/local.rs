@@ -22,8 +22,8 @@ use crate::per_core::PerCore;
 const SLOTS: usize = 2_048;
 /// The number of change counters. A change invalidates the copies of all claims that share its counter.
 const STRIPES: usize = 1_024;
-/// A lookup adds this credit to the claim that owns the slot, and a lookup of a competing claim subtracts one. So a
-/// claim keeps its slot while it gets more than a quarter as many lookups as its competitors together.
+/// Several claims compete for one slot. A lookup of the claim that owns the slot adds this much credit, and a lookup of
+/// any other subtracts one. So a claim keeps its slot while it gets over a quarter as many lookups as all the others.
 const CREDIT_A_CALL: u8 = 4;
 const CREDIT_MAX: u8 = 64;
 /// A claim is copied from its third lookup on, so that evenly spread traffic causes few copies.

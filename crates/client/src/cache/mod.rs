@@ -1,4 +1,4 @@
-//! The in-memory cache of resolutions, keyed by claim.
+//! The in-memory cache of resolutions, keyed by claim: a slug, domain or other name that identifies a tenant.
 //!
 //! ```text
 //! watch ─► listed, changed, confirm ──┐
@@ -52,8 +52,8 @@ pub struct Cache {
     shards: Box<[Shard]>,
     near: LocalCache,
     nobodies: RwLock<HashMap<Box<str>, Stamp>>,
-    /// A fast hasher, which is safe for claims that the registry has accepted. The keys of `nobodies` come from
-    /// untrusted requests, so that map uses the standard library's collision-resistant hasher.
+    /// A fast hasher for the shards, whose keys are only claims that the registry has accepted. The keys of `nobodies`
+    /// come from untrusted requests, so that map uses the standard library's collision-resistant hasher instead.
     hasher: DefaultHashBuilder,
     clock: Clock,
     /// The time up to which the watch has confirmed the cache. Writers advance it after they update the maps, and
@@ -181,7 +181,8 @@ impl Cache {
         self.put_nobody(selector.key(), Stamp::refusal(revision));
     }
 
-    /// Removes the tenant that a claim resolves to, unless the entry is a newer resolution of the tenant in `former`.
+    /// Removes the tenant that a claim resolves to, because `former` is known to be outdated. Keeps the entry if it is
+    /// already a newer resolution of the same tenant.
     pub fn forget_former(&self, selector: &Selector, former: &Resolution) {
         let mut writing = self.writing.lock();
         if let Some(Entry { known, stamp }) = self.entry(selector.key())
@@ -221,7 +222,8 @@ impl Cache {
         }
         // The listing's revision arrives at its end, so use the revision of the tenant's last change.
         let mut revision = resolution.changed.0;
-        // New CA roots do not advance `changed`, but must replace an entry that a resolve cached at a later revision.
+        // A change of CA roots does not advance `changed`. If a resolve has cached this tenant at a later revision, the
+        // new roots would be dropped as outdated, so use that later revision.
         let held = writing.tenants.get(&resolution.tenant);
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
@@ -234,8 +236,8 @@ impl Cache {
         self.put(&mut writing, resolution, stamp);
     }
 
-    /// Completes a listing at `revision`. Returns the tenants that it did not contain, and removes them unless they
-    /// were cached at a later revision.
+    /// Completes a listing at `revision`. Returns the cached tenants that the listing did not contain, and removes them
+    /// unless they were cached at a later revision.
     pub fn listing_ends(&self, revision: u64, now: Instant) -> Vec<TenantId> {
         let mut writing = self.writing.lock();
         let listed = writing.listing.take().unwrap_or_default();
@@ -263,7 +265,7 @@ impl Cache {
         writing.watched = writing.watched.max(revision);
     }
 
-    /// Records that the watch has confirmed all guarded entries up to `as_of`.
+    /// Records that the watch had delivered every change by `as_of`. This renews the entries that the watch covers.
     pub fn confirm(&self, revision: u64, as_of: Instant) {
         self.hear(&mut self.writing.lock(), revision, as_of);
     }
@@ -385,7 +387,8 @@ impl Cache {
     fn shared(&self, key: &str, hash: u64) -> Option<Entry> {
         let shard = self.shard(hash).read();
         let entry = shard.find(hash, |held| held.is_of(key))?;
-        // Prefetch: this load overlaps with that of the key, which the clone's atomic increment could not do.
+        // Prefetch the tenant's memory with a plain load, which the CPU can overlap with loading the key. Otherwise the
+        // clone's atomic increment would be the first access, and would stall on the cache miss.
         std::hint::black_box(entry.known.state);
         Some(entry.clone())
     }
@@ -448,7 +451,8 @@ impl Entry {
 }
 
 impl WriterState {
-    /// Whether the watch has yet to deliver all changes after `revision`, so that none can be missed.
+    /// Whether the watch covers an entry cached at `revision`. It does if it is running and has not passed that
+    /// revision, because it will then deliver every later change.
     fn guards(&self, revision: u64) -> bool {
         self.watched > 0 && revision >= self.watched
     }

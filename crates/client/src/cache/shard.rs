@@ -14,7 +14,7 @@ use super::Entry;
 pub(super) const SHARDS: usize = 32;
 
 /// The shard for a hash. Shards have unequal sizes, with the last twice as large as the first. Equal shards would all
-/// double at the same time, and then all be half empty.
+/// double their capacity at the same time, and would then all be half empty, which wastes memory.
 #[inline]
 pub(super) fn part_of(hash: u64) -> usize {
     const ONE: u64 = 1 << 16;

@@ -14,10 +14,10 @@ const CLOSED_BY_SERVER: [&str; 2] = ["42501", "57P01"];
 impl Fleet {
     /// Begins a transaction on the tenant's primary.
     ///
-    /// Unlike `begin` on a [pool](Fleet::pool), it tries again for up to [`Limits::patience`](crate::Limits::patience)
-    /// if the pool closes, or the server refuses or ends the connection. So it also waits for a switch or an election
-    /// that this process learns of late. A switch extends the wait to
-    /// [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
+    /// Unlike `begin` on a [pool](Fleet::pool), this call tries again if the pool closes, or if the server refuses or
+    /// ends the connection. That covers a failover or an online move that this process has not learned of yet. It
+    /// retries for up to [`Limits::patience`](crate::Limits::patience), or during the switch of an online move for up
+    /// to [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
     pub async fn begin(&self, tenant: &Resolution) -> Result<Transaction<'static, Postgres>, Error> {
         let mut deadline = self.deadline();
         let mut newer: Option<Arc<Resolution>> = None;
@@ -28,7 +28,8 @@ impl Fleet {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
             };
-            // sqlx counts the time that a pool is held towards its acquire timeout.
+            // During a switch the pool makes its callers wait, and sqlx counts that wait towards its acquire timeout.
+            // Such a timeout is worth a retry.
             let was_held = self.inner.pools.was_held(&tenant.tenant, asked_at);
             let is_transient =
                 may_have_moved(&error) || was_held && matches!(error, sqlx::Error::PoolTimedOut);

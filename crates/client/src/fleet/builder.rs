@@ -83,11 +83,12 @@ impl Builder {
         self
     }
 
-    /// Saves addresses and passwords in this file, to resolve and open pools while no registry node answers, also after a
-    /// restart. It covers the groups for which `reeve group offline` names this service, for as long as that allows.
+    /// Saves addresses and passwords in this file, so that the service can resolve tenants and open pools while no
+    /// registry node answers, even after a restart. `reeve group offline` sets which groups a service may save, and for
+    /// how long the saved data stays valid.
     ///
-    /// The passwords are not encrypted; only the file's owner can read them. Its folder must exist, and processes of one
-    /// service may share it. Needs the watch.
+    /// The passwords are not encrypted, but only the file's owner can read them. The file's folder must exist. Several
+    /// processes of one service may share the file. The watch must be enabled.
     pub fn offline_cache(mut self, file: impl Into<PathBuf>) -> Builder {
         self.offline_cache = Some(file.into());
         self
@@ -111,8 +112,8 @@ impl Builder {
         let open = |path| OfflineCache::open(path, &credentials.spiffe().to_string(), &self.network);
         let offline = self.offline_cache.map(open).transpose()?.map(Arc::new);
         let api = Api::connect(&self.nodes, &credentials)?;
-        // Names this process to the registry, and its sessions to PostgreSQL. Opaque on purpose: every role of
-        // the instance can read it.
+        // This name identifies the process to the registry, and is the `application_name` of its sessions. It is random
+        // so that it reveals nothing: every role on a PostgreSQL server can read it.
         let instance = format!("reeve-{:016x}", rand::random::<u64>());
         let (ack_sender, due) = mpsc::unbounded_channel();
         let (cache, pools) = (

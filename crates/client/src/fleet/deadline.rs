@@ -20,7 +20,8 @@ impl Deadline {
         self.limit.saturating_sub(self.began.elapsed())
     }
 
-    /// A hold restarts the timeout, so that the target has time to admit the tenant after the switch.
+    /// Whether the caller may keep waiting. `is_held` means that the tenant is paused for the switch of an online move.
+    /// That restarts the timeout, up to `switch_timeout`, so that the new group has time to admit the tenant.
     pub(super) fn may_wait(&mut self, is_held: bool, now: Instant) -> bool {
         let waited = now - self.began;
         if is_held {
@@ -42,7 +43,7 @@ impl Fleet {
 mod tests {
     use super::*;
 
-    /// The second at which a caller gives up, if the tenant is held until `held_for`.
+    /// The second at which a caller gives up, if the tenant is paused for a switch for the first `held_for` seconds.
     fn gives_up_after(timeout: u64, held_for: u64) -> Option<u64> {
         let (began, timeout) = (Instant::now(), Duration::from_secs(timeout));
         let mut deadline = Deadline { began, limit: timeout, timeout, switch_timeout: SWITCH_TIMEOUT };

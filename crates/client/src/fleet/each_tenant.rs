@@ -98,7 +98,7 @@ impl Fleet {
         }
     }
 
-    /// The active tenants that this service may see and the filter selects, by slug.
+    /// The active tenants that this service may see and the filter selects, sorted by slug.
     ///
     /// It asks the registry, because the cache saves memory by keeping no labels.
     pub async fn tenants(&self, filter: &TenantFilter) -> Result<Vec<Arc<Resolution>>, Error> {

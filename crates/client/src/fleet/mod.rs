@@ -50,7 +50,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const ASKING_MAX: usize = 64;
 const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often `pool` resolves a changed tenant again. `RENEWAL_PAUSE` is the delay between attempts.
+/// The maximum number of times that `pool` resolves a changed tenant again, and the delay between those attempts.
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -180,8 +180,8 @@ impl Fleet {
         (Fleet { inner }, watch)
     }
 
-    /// Waits until the watch has listed everything once. Not needed for correctness, only for a warm start. It waits
-    /// for as long as no node answers, so a service that must start offline gives it a timeout.
+    /// Waits until the watch has loaded all tenants once. This is optional, and only gives a warm start. It waits
+    /// indefinitely while no node answers, so a service that must be able to start offline should add a timeout.
     pub async fn ready(&self) -> Result<(), Error> {
         let waited = self.inner.ready.clone().wait_for(|ready| *ready).await.map(drop);
         waited.map_err(|_| Error::Invalid { what: "watch", why: "it is disabled".to_owned() })
@@ -269,7 +269,7 @@ impl Fleet {
         }
     }
 
-    /// The offline cache, if its last call reached no node.
+    /// Returns the offline cache if the last call of its sync task reached no node.
     fn cut_off(&self) -> Option<&OfflineCache> {
         self.inner.offline.as_deref().filter(|offline| offline.is_cut_off())
     }
@@ -286,13 +286,13 @@ impl Fleet {
     /// Returns the pool for a resolved tenant. An outdated resolution is refreshed first; `Superseded` means that the
     /// tenant changed again in the meantime.
     ///
-    /// During the switch of an online move this call waits, for up to [`Builder::switch_timeout`]. Callers of a pool
-    /// that it returned earlier wait for up to [`Limits::patience`], and that pool then leads to the new group.
+    /// During the switch of an online move this call waits, for up to [`Builder::switch_timeout`]. A pool that was
+    /// returned earlier makes its callers wait for up to [`Limits::patience`], and then connects to the new group.
     ///
-    /// If the connection budget is used up, an idle pool that was not requested recently is closed. If there is none
-    /// within a tenth of [`Limits::patience`], the least recently used pool is closed. Its connections in use may
-    /// finish. Callers waiting on it get `PoolClosed` from sqlx before anything is sent, and should request the pool
-    /// again.
+    /// If the connection budget is used up, an idle pool that was not requested recently is closed. If no pool becomes
+    /// idle within a tenth of [`Limits::patience`], the least recently used pool is closed, although its connections in
+    /// use may finish. Callers that wait on the closed pool get `PoolClosed` from sqlx before anything is sent, and
+    /// should request the pool again.
     pub async fn pool(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
         let span = Span::pool(&tenant.tenant, access);
         span.around(self.newest(tenant, access)).await

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The delay after a failed call before the next probe. `PROBE` is how long a probe blocks further ones.
+/// `PAUSE` is the delay from a failed call to the next probe. `PROBE` is how long a running probe blocks further ones.
 const PAUSE: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(4);
 

@@ -172,7 +172,8 @@ fn next_of(path: &Path) -> PathBuf {
     next.into()
 }
 
-/// Writes the file that will replace `path`. It keeps the owner, so that a renewal by root does not lock the service out.
+/// Writes the file that will replace `path`, with the same owner as `path`. Otherwise a renewal by root would lock the
+/// service out.
 fn stage(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::metadata(path)?;
     AtomicWrite::new(path)

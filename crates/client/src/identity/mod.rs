@@ -41,8 +41,9 @@ pub(crate) enum RenewalOutcome {
     Later,
 }
 
-/// Renews a service's certificate for as long as it runs. Returns at once for a person's certificate, which is renewed
-/// only when they run a command. Once the roots have changed, `trust` is called with them before each check.
+/// Renews a service's certificate for as long as the service runs. Returns at once for a person's certificate, which is
+/// renewed only when that person runs a command. Once the trusted roots have changed, `trust` is called with the new
+/// roots before each periodic check of the certificate.
 pub(crate) async fn keep_fresh(
     api: Api,
     credentials: Credentials,
@@ -87,7 +88,8 @@ async fn follow_ca(
             }
         };
         pause = jittered(interval);
-        // At most one renewal in an interval, and a check right after it.
+        // A renewal is followed at once by another check. That check never triggers a second renewal, so there is at
+        // most one per interval.
         if std::mem::take(&mut has_renewed) || !is_outdated {
             continue;
         }

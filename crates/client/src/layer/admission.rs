@@ -74,7 +74,8 @@ impl Admission {
         Ok(TenantDb::new(self.fleet.clone(), resolution))
     }
 
-    /// Narrows a token of several tenants to the one that the request selected; false if it does not name that one.
+    /// Handles a token that names several tenants: narrows it to the tenant that the request's other selectors chose.
+    /// Returns false if the token does not name that tenant.
     async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
         let mut names = vec![wish.selector.clone()];
         names.append(&mut wish.alternatives);
@@ -95,7 +96,7 @@ impl Admission {
                 }
             }
         }
-        // A name that could not be looked up may have been the right one.
+        // If a lookup failed, that name may have been the selected tenant's, so report the failure and not a mismatch.
         failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
     }
 

@@ -113,8 +113,9 @@ impl Interceptor for TenantInterceptor {
                 extensions.insert(found?);
             }
             None => {
-                // tonic calls the method only after the request message arrives. Run the lookup in a task, so that a
-                // client that never sends the message does not block other lookups of the same selector.
+                // tonic calls the method only after the request message arrives. If only the method polled the lookup,
+                // a client that never sends the message would stall it, and with it every other request that waits for
+                // the same selector. So run the lookup in a task.
                 tokio::spawn(finding.clone());
                 // Hide an outer layer's tenant until this lookup has confirmed it.
                 extensions.remove::<TenantDb>();

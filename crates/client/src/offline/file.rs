@@ -47,7 +47,8 @@ pub(super) struct CacheFile {
 }
 
 impl CacheFile {
-    /// A file that is missing or damaged has no tenants. One that Reeve did not write is an error, so that it is kept.
+    /// Reads the saved tenants. A missing or damaged file yields none. A file that Reeve did not write is an error, so
+    /// that it is not overwritten.
     pub(super) fn read(&self) -> Result<HashMap<TenantId, SavedTenant>, Error> {
         let bytes = match std::fs::read(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return self.create(),
@@ -71,13 +72,13 @@ impl CacheFile {
         self.write(&empty).map(|()| empty)
     }
 
-    /// Replaces it atomically. Only its owner can read it.
+    /// Replaces the file atomically. Only the user that writes it can read it.
     pub(super) fn write(&self, tenants: &HashMap<TenantId, SavedTenant>) -> Result<(), Error> {
         let content =
             Content { owner: self.owner.clone(), tenants: tenants.values().map(to_record).collect() };
         let body = Zeroizing::new(content.encode_to_vec());
         let bytes = Zeroizing::new([MAGIC, VERSION, body.as_slice()].concat());
-        // Several processes may share the file.
+        // Use a unique temporary name, because several processes may share the file.
         let mut temporary = self.path.clone().into_os_string();
         temporary.push(format!(".{:08x}.tmp", rand::random::<u32>()));
         let written = AtomicWrite::new(&self.path).temporary(temporary.into()).write(&bytes);

@@ -1,4 +1,4 @@
-//! The task that keeps the offline cache equal to what the watch has delivered, and fetches the passwords for it.
+//! The task that copies the tenants that the watch delivers into the offline cache, and fetches their passwords.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::trace::{debug, warn};
 use crate::{Error, IdentityFiles, Resolution, identity};
 
 const TICK: Duration = Duration::from_millis(200);
-/// The interval between requests for the offline limits. They also detect whether the registry is reachable.
+/// The interval between requests for the offline limits, which say how long each group's saved data stays valid. These
+/// requests also detect whether the registry is reachable.
 const LIMITS_EVERY: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of passwords that are fetched before the file is written.
@@ -48,7 +49,7 @@ struct Memory {
     /// The certificate lifetime for which a renewal has succeeded.
     renewed_for: Option<Duration>,
     next_renewal: Option<Instant>,
-    /// A saved password counts as held, so a rotation waits until the file has the next one.
+    /// A lease for each saved password. It makes a password rotation wait until the file has the new password.
     leases: HashMap<TenantId, (Arc<Resolution>, CredentialLease)>,
     /// The leases of replaced passwords that are still in the file.
     outdated: Vec<CredentialLease>,
@@ -131,7 +132,8 @@ impl OfflineSync {
         Ok(())
     }
 
-    /// A saved tenant stays as it is while its group elects a primary, and until its next password has been fetched.
+    /// Updates `tenants` from the watch. A saved tenant is left unchanged while its group elects a primary, and after a
+    /// rotation until its new password has been fetched.
     async fn follow_watch(
         &self,
         limits: &HashMap<String, Duration>,
@@ -178,7 +180,7 @@ impl OfflineSync {
                     saved.credential.server_ca_sha256.clear();
                 }
                 saved.resolution = resolution.clone();
-                // The second case is a limit that was shortened.
+                // Extend the expiry when it is due, or bring it forward if the offline limit was shortened.
                 if saved.expires < needed || saved.expires > needed + 2 * extension {
                     saved.expires = needed + extension;
                 }

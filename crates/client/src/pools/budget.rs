@@ -66,8 +66,9 @@ impl Budget {
         OF_PROCESS.clone()
     }
 
-    /// Reserves a share for one more pool, atomically releasing the shares in `closed`. If it does not fit, `closed` is
-    /// kept, and the error lists the fleets from which a pool can be evicted to make it fit.
+    /// Reserves a share for one more pool. `closed` holds the shares of pools that the caller has evicted, and they are
+    /// released in the same step. If the new share does not fit, `closed` is kept, and the error lists the fleets from
+    /// which a pool can be evicted to make it fit.
     pub(super) fn take(
         &self,
         own: &Arc<Account>,

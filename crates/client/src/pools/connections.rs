@@ -38,7 +38,7 @@ impl Pools {
                 let gate = for_new.clone();
                 Box::pin(async move {
                     let was_held = gate.is_held();
-                    // sqlx connects again after an error.
+                    // Wait during a switch. If the tenant has moved, return an error, which makes sqlx connect again.
                     if !gate.pass(Instant::now()).await {
                         return Err(sqlx::Error::Protocol("the tenant has left this server".into()));
                     }
@@ -49,7 +49,7 @@ impl Pools {
                     }
                 })
             })
-            // sqlx's own ping cannot be interrupted.
+            // The hook below pings instead, because sqlx's own ping cannot be interrupted.
             .test_before_acquire(false)
             .before_acquire(move |session, metadata| {
                 let (abandoned, gate) = (on_acquire.clone(), for_idle.clone());
@@ -71,7 +71,7 @@ impl Pools {
     }
 }
 
-/// Waits while the pool is held, and then checks an idle connection.
+/// Waits while the pool is paused for a tenant's switch to another group, and then checks an idle connection.
 async fn is_usable(session: &mut PgConnection, age: Duration, gate: &Gate) -> bool {
     let Some(opened) = Instant::now().checked_sub(age) else {
         return false;
@@ -84,7 +84,7 @@ async fn is_usable(session: &mut PgConnection, age: Duration, gate: &Gate) -> bo
     false
 }
 
-/// A primary becomes a standby only by a restart, so one check for each connection is enough.
+/// Fails on a standby. One check per connection is enough, because a primary becomes a standby only by a restart.
 async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> {
     let row = session.fetch_one("SELECT pg_catalog.pg_is_in_recovery()").await?;
     match row.try_get(0)? {
@@ -93,17 +93,19 @@ async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> 
     }
 }
 
-/// Closes a pool whose server may never answer again. Connections in use keep its share of the budget only for `grace`.
+/// Closes a pool whose server may never answer again. The pool's share of the connection budget is released after
+/// `grace`, even if connections are still in use.
 pub(super) fn abandon(open: OpenPool, grace: Duration) {
     open.gate.close(&open.pool);
-    // A caller that is connecting would retry the old address until its timeout, even in a closed pool.
+    // A caller that is connecting would retry the old address until its timeout, even in a closed pool. Replace the
+    // address with one that fails at once.
     let options = PgConnectOptions::clone(&open.pool.connect_options());
     open.pool.set_connect_options(options.socket(NO_SERVER));
-    // sqlx closes idle connections only after all others have come back.
+    // Drop the idle connections now: sqlx would close them only after all others have been returned.
     while let Some(idle) = open.pool.try_acquire() {
         drop(idle.detach());
     }
-    // This marks the pool closed; the future only waits.
+    // Calling `close` marks the pool closed. The future that it returns only waits, so it can be dropped.
     drop(open.pool.close());
     open.abandoned.cancel();
     tokio::spawn(async move {

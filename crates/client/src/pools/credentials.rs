@@ -3,9 +3,10 @@
 //! A version is held from just before it is fetched until the last connection of its pools is closed. This module does
 //! no I/O: it sends acknowledgements to a channel.
 //!
-//! Of the tenants without a lease, only the most recently used are tracked. For the others, the process sends a
-//! *farewell*: an acknowledgement that it holds no version at all. If such a tenant is used again, its credential is
-//! fetched under a new instance name, so that a delayed farewell does not release the new lease.
+//! Each use of a version holds a lease on it. To bound memory, a tenant without a lease is forgotten unless it was used
+//! recently. The process then sends a *farewell*: an acknowledgement that it holds no version of that tenant at all. If
+//! the tenant is used again, its credential is fetched under a new instance name (the name by which the registry knows
+//! this process), so that a delayed farewell does not release the new lease.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -45,8 +46,8 @@ struct TrackerState {
     ends: u64,
 }
 
-/// One tenant's leases. They are compared by rank, not by version: after the registry is restored from a backup, a
-/// later placement may have an earlier credential version.
+/// One tenant's leases. They are compared by rank (placement, epoch, credential version), not by version alone: after
+/// the registry is restored from a backup, a later placement may have an earlier credential version.
 #[derive(Default)]
 struct TenantVersions {
     /// The rank of each lease. There are usually none, and rarely more than two.

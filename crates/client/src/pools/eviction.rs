@@ -16,7 +16,8 @@ use super::lru::{EvictionFilter, LENT};
 use super::{OpenPool, Pools, shut};
 use crate::{Error, error::status::unanswered};
 
-/// Why a pool is not open yet. It determines the error of callers that time out waiting for another caller's attempt.
+/// What the caller that is opening a pool is waiting for. Other callers that want the same pool wait for that caller,
+/// and this determines their error if they time out.
 #[derive(Clone, Copy, Default)]
 pub(super) enum WaitReason {
     #[default]
@@ -24,7 +25,7 @@ pub(super) enum WaitReason {
     Room,
 }
 
-/// Where a share comes from.
+/// Where a new pool gets its share of the connection budget.
 enum ShareSource {
     Free(Share),
     /// The share becomes available once this pool is closed.
@@ -50,8 +51,8 @@ impl Pools {
         }
     }
 
-    /// How long to wait for an idle pool before evicting a busy one. It includes the time in the queue, so that callers
-    /// do not time out just because no pool is ever idle.
+    /// How long to wait for an idle pool before evicting a busy one. Time spent waiting for `eviction_lock` counts too.
+    /// Otherwise, if no pool is ever idle, the queued callers would each wait this long in turn and time out.
     pub(super) fn a_while(&self) -> Duration {
         self.limits.patience / 10
     }
@@ -91,10 +92,10 @@ impl Pools {
     }
 
     /// Returns a free share or an idle pool to close. After `until`, it returns the least recently used pool, even if
-    /// that is busy. Callers with a deadline search one at a time. Callers without one do not take the lock, so they
-    /// block no others.
+    /// that is busy. Callers that pass `until` search one at a time, under `eviction_lock`. Callers that pass `None`
+    /// may wait indefinitely for an idle pool, so they do not take the lock.
     async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
-        // A caller that already has part of a share skips the queue, because the first in line may need that part.
+        // A caller that already has part of a share skips the lock, because the lock's holder may need that part.
         let is_in_line = until.is_some() && closed.is_empty();
         let _lock = OptionFuture::from(is_in_line.then(|| self.eviction_lock.lock())).await;
         loop {

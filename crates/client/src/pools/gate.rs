@@ -1,8 +1,10 @@
-//! Makes the callers of one sqlx pool wait, and then sends them to the same server or to another one.
+//! Holds (pauses) the callers of one sqlx pool while a tenant switches to another group, and then sends them to the old
+//! server or to the new one.
 //!
-//! sqlx runs a hook before it lends an idle connection and after it has opened one, but none before it connects, and a
-//! refused login fails the caller. So a held pool connects to a listener of this process instead. That answers "cannot
-//! connect now" when the hold ends, and sqlx then tries again with the pool's current options.
+//! sqlx runs a hook before it lends an idle connection and after it has opened one, and callers can wait in those. It
+//! has no hook before it connects, and a login that the old server refuses would fail the caller. So a held pool
+//! connects to a local listener in this process instead. When the hold ends, the listener answers "cannot connect now",
+//! and sqlx tries again with the pool's current options.
 
 use std::{
     io,
@@ -111,7 +113,7 @@ impl Gate {
     /// If the pool is held, closes it and fails the callers that wait.
     pub(super) fn close(&self, pool: &PgPool) {
         if self.is_held() {
-            // This marks the pool closed; the future only waits.
+            // Calling `close` marks the pool closed. The future that it returns only waits, so it can be dropped.
             drop(pool.close());
             self.release(pool, true, |options| options.socket(NO_SERVER));
         }

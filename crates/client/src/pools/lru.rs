@@ -19,10 +19,10 @@ pub(super) trait Evictable: Clone {
 /// Open pools by target. The least recently used idle pool is evicted first.
 pub(super) struct PoolCache<P> {
     pools: HashMap<PoolTarget, Slot<P>>,
-    /// Pools with an old credential. New callers do not get them, but they stay open for existing callers unless their
-    /// connections are needed.
+    /// Pools with an old credential. New callers do not get them. They stay open for existing callers, unless another
+    /// pool needs their share of the connection budget.
     draining: Vec<Slot<P>>,
-    /// The tenants that are switching, with the placement that they had when the hold began.
+    /// The tenants that are held (paused) while they switch to another group, each with its placement at the start.
     held: HashMap<String, u64>,
     pools_max: usize,
 }

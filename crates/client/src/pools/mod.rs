@@ -1,8 +1,8 @@
 //! Connection pools, one per tenant, placement and credential, within one budget for the process.
 //!
 //! A new placement, epoch or credential gets a new pool, and the old pool is closed. There are two exceptions. The
-//! switch of an online move keeps the pool and points it to the new group. A pool with an old credential stays open
-//! briefly, unless its connections are needed, so that a caller that has just received it does not fail.
+//! switch of an online move keeps the pool and points it to the new group. And a pool with an old credential stays open
+//! briefly, so that a caller that has just received it does not fail, unless another pool needs its connections.
 //!
 //! Each session is reset when it is released, so no state reaches the next caller, even after a cancellation.
 
@@ -147,8 +147,8 @@ pub(crate) struct PoolSizes {
     pub(crate) in_use: usize,
 }
 
-/// A pool with an old credential stays open for the acquire timeout plus this long, so that callers that have it or
-/// wait on it do not fail. It is closed earlier only if it is idle and no other pool can be evicted.
+/// A pool with an old credential stays open for the acquire timeout plus this long, so that callers that already have
+/// the pool do not fail. It is closed earlier only if it is idle and no other pool can be evicted.
 const HANDOVER: Duration = Duration::from_secs(1);
 
 /// A fleet tracks the credentials of this many tenants for each pool that it may open. Forgetting a tenant costs one
@@ -168,7 +168,8 @@ pub(crate) struct Pools {
     closing: CancellationToken,
     /// Held while a caller searches for a pool to evict.
     eviction_lock: tokio::sync::Mutex<()>,
-    /// The roots of this service's identity, once they have changed. A resolution may be from before that.
+    /// The roots that this service trusts, once a CA rotation has changed them. They are used in addition to a
+    /// resolution's roots, because the resolution may predate the rotation.
     roots_pem: parking_lot::Mutex<String>,
 }
 
@@ -199,7 +200,7 @@ impl Pools {
         &self.held
     }
 
-    /// Counts a resolution's password as held outside any pool. `None` if a later one is known.
+    /// Marks a resolution's password as in use outside any pool. `None` if a later resolution is known.
     pub(crate) fn hold(&self, resolution: &Resolution) -> Option<CredentialLease> {
         self.held.lease(&resolution.tenant, rank(resolution))
     }
@@ -312,7 +313,7 @@ impl Pools {
     }
 
     /// Closes a tenant's outdated pools, or all of them if it is not serving. While the tenant switches to another
-    /// group, its pools are held instead.
+    /// group, its pools are paused instead.
     pub(crate) fn supersede(&self, resolution: &Resolution) {
         if self.follow_switch(resolution) {
             return;
@@ -388,7 +389,8 @@ impl Pools {
     fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
-        // It becomes evictable after half of `a_while`, so it is chosen before a busy pool is.
+        // A new pool evicts a busy one after waiting for `a_while`. Make this one evictable in half that time, so that
+        // it is chosen first.
         let in_hand_until = Instant::now() + self.a_while() / 2;
         self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
@@ -400,7 +402,8 @@ impl Pools {
         });
     }
 
-    /// Closes all pools and waits for their connections to be released. Returns the farewells to send.
+    /// Closes all pools and waits for their connections to be released. Returns the acknowledgements that tell the
+    /// registry that this process holds no credential any more.
     pub(crate) async fn close(&self) -> Vec<Acknowledgement> {
         self.closing.cancel();
         let all = self.account.pool_cache.lock().take_all();
@@ -519,7 +522,7 @@ fn is_pinned(pem: &str, pin: &[u8]) -> bool {
     pin.is_empty() || certs.any(|cert| Sha256::digest(&cert)[..] == *pin)
 }
 
-/// Lets connections in use finish; then its share of the budget is free.
+/// Closes a pool after its connections in use have finished, and returns its share of the budget.
 async fn shut(open: OpenPool) -> Option<Share> {
     open.gate.close(&open.pool);
     open.pool.close().await;

@@ -10,8 +10,8 @@ use crate::trace::debug;
 
 /// Resets a session in one round trip. The last query lists the statements that a caller created with `PREPARE`.
 ///
-/// sqlx does not report whether a transaction is open, and `ROLLBACK` without one logs a warning, so `BEGIN` comes
-/// first.
+/// The `ROLLBACK` is unconditional, because sqlx does not report whether a transaction is open. `BEGIN` precedes it,
+/// because a `ROLLBACK` outside a transaction logs a warning.
 pub(crate) const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; \
     CLOSE ALL; UNLISTEN *; SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; \
     SELECT quote_ident(name) AS prepared FROM pg_prepared_statements WHERE from_sql";

@@ -1,4 +1,4 @@
-//! Holds a tenant's pools while it switches to another group, and then points them to wherever it is.
+//! Holds (pauses) a tenant's pools while it switches to another group, and then points them to its current primary.
 
 use std::{sync::Arc, time::Instant};
 
@@ -70,7 +70,8 @@ impl Pools {
         }
     }
 
-    /// Points a held pool to the tenant's new primary. False if only a new pool can connect there.
+    /// Points a held pool to the tenant's new primary. Returns false if the pool cannot be reused there, for example
+    /// because the credential has changed.
     fn redirect(&self, one: &mut EvictedPool<OpenPool>, resolution: &Resolution, primary: &Host) -> bool {
         let key = key(resolution, one.key.target.access, primary);
         let has_same_login =

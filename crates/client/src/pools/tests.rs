@@ -180,7 +180,7 @@ async fn queued_callers_get_exhausted_when_the_budget_is_full() {
 async fn queued_caller_gets_the_error_that_blocks_the_first_caller() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let all = pools.share(|| ()).await.unwrap();
-    // Each `ahead` future is polled only once.
+    // Each `ahead` future is polled only once, so it stays stuck in front of the next caller.
     let mut ahead = Box::pin(get(&pools, &tenant));
     assert!(futures::poll!(&mut ahead).is_pending());
     drop(all);

@@ -31,7 +31,7 @@ pub(crate) enum PackedStrings {
     Elsewhere {
         text: Box<str>,
         marks: Offsets<u16>,
-        /// Kept in this variant's spare room, so that tenants without settings take no more memory.
+        /// The settings are only in this variant, which is smaller than `Inline`. So they do not enlarge the enum.
         settings: Option<Arc<Settings>>,
     },
 }

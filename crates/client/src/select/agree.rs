@@ -38,7 +38,8 @@ pub(crate) fn agree(
         }
     }
     match (found, failed) {
-        // Only some selectors resolve. Report a plain mismatch, so as not to reveal which tenants exist.
+        // One selector resolves, and another is unknown or not serving. Report the same mismatch as for two different
+        // tenants, so as not to reveal which tenants exist.
         (Some((first, one)), Some((kind, error))) if is_known(&error) => {
             Err(mismatch(first, &one, kind, None))
         }

@@ -36,8 +36,8 @@ use crate::{Refused, Selector};
 /// # let _ = by_name;
 /// ```
 /// `a.or(b)` requires one of the two, `a.and(b)` requires both, and `a.beside(b)` requires `a` and checks `b` if
-/// present. With `or`, a token does not authenticate: a request without one is accepted by the other selector. All
-/// configured selectors that are present must resolve to the same tenant; others are ignored.
+/// present. Do not use `or` to authenticate by token: a request without a token passes with the other selector. All
+/// configured selectors that a request contains must resolve to the same tenant. Unconfigured ones are ignored.
 #[derive(Clone)]
 pub struct Select(Rule);
 

@@ -9,7 +9,8 @@ pub trait Verify: Send + Sync {
     /// Verifies the token completely. Use only the claims that this returns.
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken>;
 
-    /// Like [`verify`](Verify::verify), for a token that may name several tenants: also returns those after the first.
+    /// Like [`verify`](Verify::verify), for a token that may name several tenants. `Verified` holds the first tenant,
+    /// and the list holds the others.
     fn verify_all(&self, token: &str) -> Result<(Verified, Vec<Selector>), InvalidToken> {
         Ok((self.verify(token)?, Vec::new()))
     }
@@ -18,8 +19,9 @@ pub trait Verify: Send + Sync {
 /// The contents of a verified token.
 #[derive(Clone, PartialEq)]
 pub struct Verified {
-    /// The token's tenant. If it names several, `TenantLayer` gives the one that the request selected.
-    /// `TenantInterceptor` cannot wait for that and gives the first: use the call's `TenantDb` there.
+    /// The token's tenant. If the token names several, `TenantLayer` sets this to the one that the request selected.
+    /// `TenantInterceptor` cannot wait for the lookups that decide this, and leaves the token's first tenant here. So
+    /// behind an interceptor, take the tenant from the call's `TenantDb` instead.
     pub tenant: Selector,
     /// All of its claims, for a service's own decisions.
     pub claims: Map<String, Value>,
@@ -27,7 +29,7 @@ pub struct Verified {
 
 impl std::fmt::Debug for Verified {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Claims hold people's names.
+        // The claims are omitted, because they hold people's names.
         f.debug_struct("Verified").finish_non_exhaustive()
     }
 }

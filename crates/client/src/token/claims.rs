@@ -45,7 +45,8 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
     match value {
         Value::String(name) => names.extend([name.as_str()]),
         Value::Array(values) => values.iter().for_each(|value| collect_names(value, names)),
-        // Keycloak's `{"acme": {"id": "…"}}`. The keys of `{"id": "…", "name": "…"}` are not tenants.
+        // An object of objects, like Keycloak's `{"acme": {"id": "…"}}`, has tenant names as its keys. Any other
+        // object, like `{"id": "…", "name": "…"}`, does not.
         Value::Object(map) if map.values().all(Value::is_object) => {
             names.extend(map.keys().map(String::as_str))
         }

@@ -164,7 +164,7 @@ impl Verify for Tokens {
 }
 
 impl Issuer {
-    /// Leaves out names that no tenant can have.
+    /// The selectors of the tenants that the claims name. Names that are not valid selectors are skipped.
     fn tenants(&self, claims: &Claims) -> Vec<Selector> {
         let names = match &self.tenant {
             TenantClaim::Subject => claims.text("sub").into_iter().collect(),

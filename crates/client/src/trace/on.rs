@@ -17,7 +17,8 @@ impl Span {
     /// The span of a resolve. `found` records its fields.
     #[inline]
     pub(crate) fn resolve() -> Span {
-        // A disabled span still calls into the `log` crate whenever it is created, entered, exited or dropped.
+        // Return an empty span early, because even a disabled span calls into the `log` crate whenever it is created,
+        // entered, exited or dropped.
         if LevelFilter::current() < LevelFilter::DEBUG {
             return Span(tracing::Span::none());
         }

@@ -13,7 +13,7 @@ use crate::support::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A write whose commit waits for a standby that does not exist. It asks not to be sent warnings.
+/// A write whose commit waits for a standby that does not exist. It also turns warnings off, which `commit` must undo.
 const UNREPLICATED: &str =
     "SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = error; SELECT lo_create(0)";
 const WARN: &str = "DO $$ BEGIN RAISE WARNING 'from the application'; END $$";
@@ -29,7 +29,7 @@ async fn begin(pool: &PgPool, statements: &'static str) -> Result<Transaction<'s
     Ok(transaction)
 }
 
-/// Waits until a commit waits for its standby, and calls `function` with its process id.
+/// Waits until a backend is blocked on synchronous replication, and calls the SQL function `function` with its pid.
 async fn interrupt(server: &Server, function: &str) -> Result<()> {
     let mut owner = server.superuser().await?;
     let query = format!("SELECT {function}(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
@@ -88,7 +88,8 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
         Ok(matches!(outcome, Err(CommitError::OutcomeUnknown { .. })).then_some(()))
     })
     .await?;
-    // Giving up sent no cancel request: the commit still waits, and its row is not visible.
+    // The timeout sent no cancel request, so the commit is still waiting and its row is not visible. `abs` is a
+    // harmless function, used only to find the waiting backend.
     interrupt(&server, "abs").await?;
     let objects = pool.fetch_all("SELECT FROM pg_largeobject_metadata").await?;
     ensure!(objects.len() == 3, "{} commits are visible", objects.len());

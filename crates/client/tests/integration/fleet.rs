@@ -430,8 +430,8 @@ async fn metrics_show_the_watch_connection_and_cache_staleness() {
     .await;
 }
 
-/// Sends an empty listing from the first of two nodes, runs `then`, and checks that the watch resumes on the other
-/// node.
+/// Starts two nodes, and sends an empty listing from the one that the watch connects to. Then runs `then`, and checks
+/// that the watch resumes on the other node.
 async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSender<Event>)) {
     let cluster = Cluster::new();
     let ((one, mut at_one), (two, mut at_two)) = (watched(&cluster, 1).await, watched(&cluster, 2).await);

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A step of the clinic's test, whose fleet it shares.
+/// Called by the test in `clinic.rs`, to reuse its running fleet and service.
 pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     let found = Command::new(root.join("scripts/prometheus.sh")).arg("prometheus").output().await?;

@@ -167,7 +167,7 @@ async fn selectors_are_split_into_batches_with_bounded_concurrency() {
 #[tokio::test]
 async fn failed_batch_does_not_affect_the_others() {
     let cluster = Cluster::new();
-    // The second batch is the one that begins here.
+    // `hospital-500` is the first selector of the second batch, which is the one that fails.
     let bad = |claims: &[v1::Claim]| claims.iter().any(|claim| claim.key == "hospital-500");
     let kinds: [BatchHandler; 4] = [
         |_| Err(Status::internal("broken")),

@@ -118,7 +118,7 @@ fn describe(rpc: &Signature) -> Method {
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
         // The registry reads the checkpoint from the store.
         false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),
-        // It waits for an agent until the caller's deadline, and cannot be repeated.
+        // The registry waits for an agent until the caller's deadline, and the call cannot be repeated.
         false if begins(&["CreateReadOnlyLogin", "CreateReadWriteLogin"]) => None,
         false if is_read => Some(READ_TIMEOUT),
         false => Some(WRITE_TIMEOUT),

@@ -209,7 +209,7 @@ impl Nodes {
                     Err(failed) => return Err(failed.status),
                 }
             }
-            // No node has answered in time. They may be slow and not dead, so each gets longer in the next round.
+            // No node has answered in time. The nodes may be slow rather than dead, so double the timeout.
             if let Some(timeout) = question.method.timeout.as_mut()
                 && began.elapsed() > *timeout / 2
             {

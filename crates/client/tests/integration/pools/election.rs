@@ -52,7 +52,7 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     old.populate(1, 1).await?;
     let mut new = old.standby().await?;
     let limits = |time_limit| Limits {
-        // The new pool needs the old one's share.
+        // The budget fits only one pool, so a new pool can open only after the old one has released its connections.
         connections_max: 4,
         connections_per_pool_max: 4,
         patience: time_limit,

@@ -32,7 +32,7 @@ async fn the_reset_logs_no_warning_and_ends_open_and_failed_transactions() -> Re
     all_returned().await?;
     let log = server.log()?;
     ensure!(!log.contains("WARNING") && !log.contains("ERROR"), "{log}");
-    // The server does log such warnings.
+    // Confirm that the check above can fail: a `ROLLBACK` outside a transaction does log a warning.
     server.superuser().await?.execute("ROLLBACK").await?;
     ensure!(server.log()?.contains("there is no transaction in progress"));
 

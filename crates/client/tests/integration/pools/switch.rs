@@ -75,7 +75,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
         Box::pin(try_join_all(calls))
     };
 
-    // The switch is abandoned, because a request keeps a transaction open while it waits for a second one.
+    // The first switch is abandoned. A request keeps its transaction open during the hold, and can still use it.
     let mut open = pool.begin().await?;
     port(&pool).await?;
     wait_idle(&pool, 1).await?;
@@ -89,7 +89,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     ensure!(ports[0] == standby.port && ports[1..] == [source.port; 5], "{ports:?}");
     open.commit().await?;
 
-    // The switch. Only one connection stays in the pool.
+    // The second switch succeeds. First close all but one of the pool's connections, so that some callers must connect.
     wait_idle(&pool, pool.size().try_into()?).await?;
     while pool.size() > 1 {
         pool.acquire().await?.close().await?;
@@ -105,7 +105,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     let ports = waiting.await?;
     ensure!(ports == [target.port; 6], "{ports:?}");
 
-    // A client that learns of the hold only after the source has closed.
+    // Move the tenant back. This time the client learns of the move only after the old server has closed to it.
     close(&target).await?;
     let mut late = Box::pin(fleet.begin(&tenant));
     ensure!(timeout(A_WHILE, &mut late).await.is_err());

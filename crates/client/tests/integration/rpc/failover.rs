@@ -77,7 +77,7 @@ async fn a_node_that_is_slower_than_the_connect_timeout_is_reached() {
     tokio::spawn(async move {
         while let Ok((mut near, _)) = relay.accept().await {
             tokio::spawn(async move {
-                // TCP and TLS take two round trips.
+                // Delay the TLS handshake beyond the connect timeout, as on a very slow link.
                 tokio::time::sleep(Duration::from_millis(2_200)).await;
                 let mut far = TcpStream::connect(target).await?;
                 tokio::io::copy_bidirectional(&mut near, &mut far).await

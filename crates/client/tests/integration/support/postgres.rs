@@ -108,7 +108,7 @@ impl Server {
     /// Creates a role for each tenant, spread over `databases` databases. Each role may connect only to its own.
     pub async fn populate(&self, tenants: usize, databases: usize) -> Result<()> {
         let mut owner = self.superuser().await?;
-        // The verifier is made once: thousands of them would take minutes.
+        // Hash the password once and copy the SCRAM verifier. Hashing it for thousands of roles would take minutes.
         let first = format!("CREATE ROLE pattern PASSWORD '{PASSWORD}'");
         owner.execute(sqlx::AssertSqlSafe(first)).await?;
         let roles = format!(

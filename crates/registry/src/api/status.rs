@@ -57,8 +57,8 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
-/// Reports "tenant already exists" for a repeated create. The state machine names only the first taken claim, which is
-/// usually a domain of that same tenant.
+/// Reports "tenant already exists" for a repeated create. The state machine's refusal names only the first claim that
+/// is taken. That is usually one of the existing tenant's domains, which is less helpful than its slug.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
     if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
@@ -94,7 +94,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
 /// Explains for each group of a region why it cannot take a new database, and what to do about it.
 fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let class_name = class.as_str();
-    // The refusal may be the stored response to an earlier attempt.
+    // A group may have capacity by now, because the refusal may be the stored response to an earlier attempt.
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
@@ -166,8 +166,8 @@ pub(super) fn unreadable(status: Status) -> Status {
     }
 }
 
-/// tonic gives no message for an unknown method, and gives one for an unsupported compression. Its metadata, which
-/// lists the accepted encodings, is kept.
+/// Adds a reason to tonic's `Unimplemented` error. Its message is empty for an unknown method, and set for an
+/// unsupported compression. The error's metadata lists the accepted encodings, so it is kept.
 fn not_offered(status: &Status) -> Status {
     let message = match status.message() {
         "" => {

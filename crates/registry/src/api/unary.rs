@@ -1,4 +1,5 @@
-//! Routes a unary call to a handler that a generated service cannot express.
+//! Routes a unary call to a handler of its own, outside tonic's generated service. Such a handler can choose its
+//! response type.
 
 use std::sync::Arc;
 

@@ -1,14 +1,15 @@
 //! Tracks writes whose audit index entries are still only in memory.
 //!
-//! The store does not mark them durable until the index is on disk. After a crash they are replayed from the log or
-//! fetched from a peer.
+//! The store does not mark these writes durable until the index is on disk. After a crash, the writes are replayed from
+//! the log or fetched from a peer.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::coverage::Coverage;
 
-/// How long a shard's index entries collect in memory. After a crash, their blocks are appended to the file again.
+/// How long a shard's index entries collect in memory. After a crash, the blocks of those entries are appended to the
+/// block file again.
 pub(super) const GATHERING: Duration = Duration::from_secs(2);
 /// The most index entries kept in memory. Each takes about 50 bytes, or 300 if it is the only one of its shard.
 const RECORDS_MAX: usize = 32_768;
@@ -17,9 +18,10 @@ const RECORDS_MAX: usize = 32_768;
 pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
-    /// The shards that had no pending entries before this write. Other shards are written with an earlier write.
+    /// The shards that had no pending entries before this write. The entries of other shards go to disk with the
+    /// earlier write that lists those shards.
     pub shards: Vec<String>,
-    /// The coverage to store once these shards' entries are written.
+    /// The record of which revisions the archive holds. It is stored once these shards' entries are written.
     pub known: Coverage,
 }
 

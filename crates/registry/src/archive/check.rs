@@ -89,7 +89,8 @@ impl Store {
         found.reading.bytes += bytes;
         let last = first + changes.len() as u64 - 1;
         for inside in self.keys_within(first + 1, last)? {
-            // That block was deleted when this one was written. If it stayed, lookups would find it instead.
+            // The inner block was deleted when the enclosing block was written. Remove it again, or lookups would find
+            // it instead of the enclosing block.
             let location = hex::encode(&inside);
             found.tell(format!("deleted block {location} has reappeared inside block {first}"));
             self.forget_block(&inside)?;

@@ -108,8 +108,8 @@ impl ArchiveError {
         }
     }
 
-    /// Whether this is a permanent disk failure. sled then accepts no writes until it is reopened, and it is unknown
-    /// what a failed flush left on disk.
+    /// Whether this is a permanent disk failure. sled then accepts no writes until it is reopened, and a failed flush
+    /// leaves the contents of the disk unknown.
     pub fn is_for_good(&self) -> bool {
         matches!(self, ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_)))
             || files::has_failed(self)

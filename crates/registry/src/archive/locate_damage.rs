@@ -6,7 +6,8 @@ use std::path::Path;
 
 use super::block_file;
 
-/// The length of the trailer that the checksum does not cover: the checksum, preceded in a snapshot by the length.
+/// The lengths of the trailers that the checksum does not cover. In sled's config file, the trailer is the checksum. In
+/// a snapshot file, it is a length and then the checksum.
 const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
 

@@ -325,8 +325,8 @@ impl Archive {
         self.settle().is_ok() && self.seems_whole()
     }
 
-    /// Like `is_whole`, but does not wait for pending writes. It must never return true too early: the peer that
-    /// supplied the fetched changes may then be removed.
+    /// Like `is_whole`, but does not wait for pending writes. It must never return true too early. Once it returns
+    /// true, the peer that supplied the fetched changes may be removed from the cluster.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
@@ -391,7 +391,7 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)
     }
 
-    /// Runs a query. Has the store replaced if it breaks, and requests a check if the query finds damage.
+    /// Runs a query. If the store breaks, asks the writer to replace it. If the query finds damage, requests a check.
     fn read<T>(&self, query: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         let store = self.shared.store()?;
         let result = open::guarded(|| query(&store));

@@ -19,7 +19,7 @@ fn path(dir: &Path) -> PathBuf {
 /// Replaces the watermark's file with a folder of the same name, so that older releases refuse to open the archive.
 ///
 /// A release without the block file would mistake extents, or a newer layout, for damage, and set the archive aside.
-/// When it cannot read the watermark, it stops without changing anything.
+/// But when such a release cannot read the watermark, it stops without changing anything.
 pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     let own = dir.join(NAME);
     if !own.is_dir() {

@@ -106,7 +106,8 @@ impl Worker {
     /// because a voter must keep applying entries.
     pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
         let (mut early, shared) = (StartupBuffer::default(), &self.shared);
-        // Let the State load first. Clients are waiting for it, and it competes with this for disk and CPU.
+        // Let the State load first. Clients are waiting for the State, and opening the store would compete with it for
+        // disk and CPU.
         while shared.heads.read().is_none() && !early.keeps_waiting() {
             early.take(&self.inbox)?;
         }
@@ -148,7 +149,8 @@ impl Worker {
         self.on_store(|store| store.write_down(|_| true)).unwrap_or_else(log_failure);
     }
 
-    /// The store's disk failure, unless the disk is only full. Then reads continue, and the next flush reports it.
+    /// The store's disk failure, if any. A full disk does not count: reads continue, and the next flush reports the
+    /// error.
     fn failure(&self) -> Option<ArchiveError> {
         let failure = self.shared.store().ok()?.check_sound().err();
         failure.filter(|failure| !matches!(failure, ArchiveError::Failed(cause) if files::is_full(cause)))

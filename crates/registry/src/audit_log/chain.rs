@@ -1,4 +1,5 @@
-//! Appends members' segments to the audit store, and commits their heads. It runs on the leader.
+//! Appends the segments of members' audit logs to the audit store, on the leader. Each segment becomes one entry of its
+//! member's chain. The last entry of each chain, its head, is committed to the State.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// How often heads are committed. Each commit adds a record to the registry's own audit log, so it is rare.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
-/// The most foreign entries, which the registry did not write, that the search for a head skips.
+/// The search for a head skips entries that the registry did not write, but at most this many.
 const FOREIGN_MAX: usize = 64;
 
 /// The stores that hold the entries of one region's members.
@@ -245,7 +246,8 @@ pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
     }
 }
 
-/// Finds the heads of idle members, whose segments a former leader stored, and commits all heads regularly.
+/// Commits all heads regularly. Also looks up the heads of members that have sent nothing to this leader, because a
+/// former leader may have stored segments for them.
 pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
     let work = async {
         let mut committed = Instant::now();

@@ -1,4 +1,4 @@
-//! Forwards both audit logs to a SIEM, from the leader, at least once.
+//! Forwards the registry's and PostgreSQL's audit logs to a SIEM, from the leader, at least once.
 //!
 //! The position is committed about once a minute, so a new leader may resend the last minute's records.
 
@@ -32,7 +32,8 @@ const STORE_TIME: Duration = Duration::from_secs(10);
 struct Progress {
     position: Position,
     committed: Instant,
-    /// Whether the position needs a commit. `audit.*` records do not count, because each commit creates another one.
+    /// Whether the position needs a commit. Forwarding only `audit.*` records does not set this flag, because each
+    /// commit of the position creates another such record.
     is_dirty: bool,
     /// The member that the last batch ended with. The next one starts after it, so that none is starved.
     last_member: Option<Name>,

@@ -107,7 +107,7 @@ impl Probe {
         for mut name in segment::part_names(member, &header, &head.hash).into_iter().take(PARTS_MAX) {
             let object = name.object();
             let mut found = self.get(&stores, &object).await?;
-            // A part is filed under the server if the member was not allowed to report on its tenant.
+            // If the member was not allowed to report on the part's tenant, the part was stored without a tenant.
             if matches!(found, Found::Missing) && name.tenant.take().is_some() {
                 found = self.get(&stores, &name.object()).await?;
             }

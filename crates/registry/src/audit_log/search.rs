@@ -148,7 +148,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Whether the page can end, given that all events from `time` on were read. The first step never times out.
+    /// Whether the page can end, given that all events from `time` on were read. If `is_first` is set, the time limit
+    /// is ignored, so that every page makes progress.
     fn is_done(&self, hits: &mut Hits, time: Stamp, is_first: bool) -> bool {
         let key = start_of(time);
         !hits.wants_below(&key) || (!is_first && Instant::now() >= self.pause && hits.stop_at(key))

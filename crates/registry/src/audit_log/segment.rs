@@ -26,8 +26,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// If the member may not report on a part's tenant, the part is filed under the server. Refusing it would lose it,
-    /// and block all later segments.
+    /// A part whose tenant the member may not report on is stored without a tenant, as a record of the server. Refusing
+    /// the part would lose its records, and block all later segments.
     pub(super) fn new(
         state: &State,
         member: &Name,

@@ -55,9 +55,9 @@ pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
 ///
-/// For each handler, the compiler proves several times that its future is `Send`, by visiting every type that it holds.
-/// Those proofs are the largest part of this crate's compile time. A trait object stops the search, so the fields are
-/// behind one, and the most used methods return boxed futures.
+/// For each handler, the compiler proves several times that the handler's future is `Send`, by visiting every type that
+/// the future holds. Those proofs are the largest part of this crate's compile time. The compiler does not look inside
+/// a trait object, so the fields are behind one. For the same reason, the most used methods return boxed futures.
 #[derive(Clone)]
 pub(super) struct HandlerContext(Arc<dyn Borrow<Shared> + Send + Sync>);
 
@@ -74,7 +74,7 @@ pub(super) struct Shared {
     pub node: NodeContext,
     pub rate_limits: Arc<RateLimits>,
     pub concurrency: Arc<ConcurrencyLimiter>,
-    /// Permits to send an initial listing.
+    /// Limits how many watches send their initial listing of tenants at once.
     pub listings: FairSemaphore,
     /// Held while signing records for an agent.
     pub signing: Arc<Mutex<()>>,
@@ -235,7 +235,7 @@ impl HandlerContext {
     }
 
     /// Waits for consensus. A forwarded call runs on the consensus thread and must not depend on the API thread, so it
-    /// bypasses the relay.
+    /// bypasses the `WakerRelay`, whose task runs on the API thread.
     async fn wait<F: Future + Unpin>(&self, call: &AdmittedCall, work: F) -> F::Output {
         match call.is_forwarded {
             true => work.await,
@@ -245,7 +245,7 @@ impl HandlerContext {
 
     /// Reads this node's State without waiting.
     pub(super) fn stale(&self) -> StateRead {
-        // Read the age last, so that a pause between the two reads is included in the reported staleness.
+        // Read the State before its age, so that a pause between the two reads counts toward the reported staleness.
         let state = self.state();
         let staleness = self.node.consensus.age_of(&state.0);
         let freshness = self.freshness(state.revision, staleness);
@@ -275,8 +275,8 @@ impl HandlerContext {
 
     /// Builds the request's idempotency key.
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
-        // The log's clock advances only with writes. Use the wall clock too, so that an id counts as expired if the
-        // next write would expire it.
+        // The log's clock advances only with writes. Use the wall clock too, so that an old request id counts as
+        // expired even if there has been no recent write.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
         idempotency::key(call.rpc, wire, now)

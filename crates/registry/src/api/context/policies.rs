@@ -20,7 +20,7 @@ use crate::policy::{self, Denied, Intent, Permit};
 use reeve_consensus::ReadConsistency;
 
 impl HandlerContext {
-    /// Succeeds if the policies allow the command. If the command needs an approval, adds that to the permit.
+    /// Succeeds if the policies allow the command. If the command needs an approval, adds the approval to the permit.
     pub(super) async fn check_policies(
         &self,
         call: &AdmittedCall,
@@ -53,8 +53,8 @@ impl HandlerContext {
             let found = own.find(|known| wanted(known.status_at(state, controllers::now(state))));
             found.map(|known| known.request.id.clone())
         };
-        // A retry may name a used approval, since it only gets the stored response. If that response expires
-        // meanwhile, the state machine refuses the used approval.
+        // A retry may use an approval that its first attempt already used, because a retry only gets the stored
+        // response. If that response expires meanwhile, the state machine refuses the used approval.
         let is_retry = intent.key().is_some_and(|key| state.requests.recall(requester, key).is_some());
         let usable = find(&state, &|status| status == approval::Status::Approved)
             .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));

@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// After a batch this large, the next one stays open until the runtime's timer ticks (within a millisecond). A round of
-/// consensus costs about as much as this many responses, so the wait pays off. A lone read does not wait for the timer.
+/// consensus costs about as much as sending this many responses, so waiting for more reads pays off. A lone read does
+/// not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
-//! ```
-//! A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay the connection
-//! would run after each call, and each response would cost a TLS record and a system call on both sides.
+//! ``` A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay, the
+//! connection's task would therefore run after every single call. Each response would cost a TLS record and a system
+//! call on both sides.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -51,8 +51,8 @@ pub(crate) async fn postgres(
     issue(ctx, call, principal, csr, Usage::Postgres { hosts }).await
 }
 
-/// Signs the certificate of a session, and returns it with its hash. It is useless until that session is committed,
-/// which also writes its audit record.
+/// Signs the certificate of a session, and returns it with its hash. No audit record is written here: the certificate
+/// is useless until the session is committed, and that commit writes the record.
 pub(crate) async fn for_session(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -38,8 +38,8 @@ pub(crate) struct Enrollment {
 }
 
 impl PresentedToken {
-    /// Parses a token. A retry must repeat `request_parts`, so a different CSR counts as a different attempt. A
-    /// malformed token gets the same error as an unknown one.
+    /// Parses a token. A second use of the token counts as a retry only if it has the same `request_parts`, such as the
+    /// CSR. A malformed token gets the same error as an unknown one.
     pub(crate) fn parse(
         id: &str,
         secret: &str,
@@ -145,7 +145,7 @@ pub(crate) async fn enroll(
     Ok((token.principal.clone(), answered.state))
 }
 
-/// Redeems the token, which creates the principal. Its certificate is issued afterwards.
+/// Redeems the token, which creates the principal. The principal's certificate is issued afterwards.
 pub(crate) async fn redeem(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -166,7 +166,7 @@ impl ConcurrencyLimiter {
                 "limits.renewals_per_principal",
                 limits.renewals_per_principal,
             ),
-            // Only the number of agents bounds the total, so that one agent never waits for others.
+            // There is only a limit per agent and none on the total, so that one agent never waits for others.
             replication: seats(
                 "the number of replication calls",
                 usize::MAX,

@@ -28,7 +28,7 @@ impl FairSemaphore {
         FairSemaphore { all: Arc::new(Semaphore::new(all)), each, lines: Arc::default() }
     }
 
-    /// Waits for a permit. A principal has at most its share of places in the shared queue.
+    /// Waits for a permit. At most `each` calls of one principal hold a permit or wait in the shared queue.
     pub(crate) async fn take(&self, who: &Arc<str>) -> Result<FairPermit, AcquireError> {
         let own = self.line_of(who).acquire_owned().await?;
         let all = self.all.clone().acquire_owned().await?;

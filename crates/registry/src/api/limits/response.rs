@@ -75,8 +75,9 @@ impl ResponseLimits {
     }
 }
 
-/// Closes a connection that reads a response too slowly or not at all. The task ends with the connection. There is one
-/// per connection, because spawning a task often costs more than sending a response.
+/// Closes a connection that reads a response too slowly or not at all. Each connection has one such task, which ends
+/// with the connection. There is no task per response, because spawning a task often costs more than sending a
+/// response.
 async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) {
     loop {
         tokio::time::sleep(timeout).await;

@@ -253,9 +253,8 @@ async fn admit(
     Ok((call, permit))
 }
 
-/// Rejects anything but gRPC, which prevents CSRF. A cross-origin page can make a browser send a form or plain text
-/// with the user's certificate and no preflight. The gRPC content type needs a preflight, which this server does not
-/// grant.
+/// Rejects anything but gRPC, to prevent CSRF. A cross-origin page can make a browser send a form or plain text with
+/// the user's certificate and no preflight. The gRPC content type needs a preflight, which this server does not grant.
 fn no_call(request: &Request) -> Option<StatusCode> {
     if request.method() != Method::POST {
         return Some(StatusCode::METHOD_NOT_ALLOWED);

@@ -25,8 +25,8 @@ use reeve_consensus::ReadConsistency;
 
 /// An API token is this prefix, its name, '_' and its secret.
 pub(crate) const TOKEN_PREFIX: &str = "rvt_";
-/// How long a node without a leader waits for one, to look up an unknown secret. If there is a leader, the call's own
-/// deadline applies.
+/// Looking up an unknown secret needs a leader. If there is none, the node waits this long for an election. If there is
+/// a leader, the call's own deadline applies.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -111,8 +111,8 @@ fn check_not_idle(ctx: &HandlerContext, caller: &Caller) -> Result<(), Denied> {
     }
 }
 
-/// Runs a streaming call, and ends it when its token or session ends. Handlers check that only when they
-/// have something to send, and an expiry causes no event.
+/// Runs a streaming call, and ends it when its token or session ends. Handlers check the credential only when they have
+/// something to send, and an expiry causes no event.
 pub(super) async fn while_valid(
     ctx: &HandlerContext,
     caller: Caller,

@@ -45,7 +45,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 impl HandlerContext {
     /// Runs a call on the leader, and retries after leader changes until the deadline, so the call may run twice. After
-    /// a change, `is_done` gets the new leader's id, and returns true if that change was what the call requested.
+    /// a leader change, `is_done` is called with the new leader's id. It returns true if the call asked for that
+    /// change, and the call then succeeds without a retry.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -74,7 +75,8 @@ impl HandlerContext {
         }
     }
 
-    /// Runs a call on the current leader. It is neither queued nor retried, so it cannot arrive stale.
+    /// Runs a call on the current leader. The call is neither queued nor retried, so the leader never gets an outdated
+    /// request.
     pub(crate) async fn at_leader_once<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,

@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! call ─► a write? ─► its body ─► every field known? ─► handler        other calls skip this check
-//! ```
-//! Reads ignore unknown fields, and so do programs' own reports, which must work across releases. Ignoring a field
-//! changes the meaning of a write: a dry run could be executed for real.
+//! ``` Unknown fields are ignored in reads, and in the reports that programs such as agents send, because those must
+//! work across releases. Ignoring a field changes the meaning of a write: a dry run could be executed for real.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +21,8 @@ use crate::api::request::descriptors;
 
 /// prost's recursion limit. The decoder rejects messages that are nested deeper.
 const DEPTH_MAX: usize = 100;
-/// If a request has this field, its nested messages are not checked. The client may have read them from a newer node,
-/// and the mask selects the fields that apply.
+/// If a request has this field, its nested messages are not checked. They may hold fields that the client read from a
+/// newer node. Those are harmless, because only the fields in the mask are applied.
 const MASK: &str = "update_mask";
 
 /// Buffers a write request, and returns it if this node knows all its fields.

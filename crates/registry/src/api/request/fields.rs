@@ -31,7 +31,7 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Adds the reason from the call's metadata. The approver reads it, so the approval is bound to it.
+    /// Adds the reason from the call's metadata. The approver reads the reason, so the hash must cover it.
     pub(crate) fn or_because(mut self, reason: &str) -> Fields {
         if !reason.is_empty() {
             self.hash = digest::of_bytes(&[&self.hash, reason.as_bytes()]);

@@ -1,7 +1,7 @@
 //! Splits a listing into pages, and encodes the opaque token that continues it.
 //!
-//! A token holds the last key shown, and a checksum of that key and the query, so it is refused with any other query.
-//! It grants no access: each page lists only what its caller may see.
+//! A token holds the last key shown, and a checksum of that key and the query, so the token is refused with any other
+//! query. A token grants no access: each page lists only what its caller may see.
 
 use std::ops::Bound;
 

@@ -99,7 +99,7 @@ pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
     if pem.len() > CSR_BYTES_MAX {
         return Err(BadField::new(field, "must be a PEM certificate request of at most 8 KiB"));
     }
-    // Check now: by the time it is signed, the token would already be spent.
+    // Check the request now, because the join token is spent before the certificate is signed.
     ca::check_request(pem).map_err(|error| BadField::new(field, error))
 }
 

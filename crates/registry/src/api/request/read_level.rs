@@ -15,7 +15,7 @@ pub(crate) use reeve_consensus::ReadConsistency;
 
 /// The default staleness bound for reads that are also served without a quorum.
 pub(crate) const BOUND_DEFAULT: Duration = Duration::from_secs(10);
-/// How long a node without contact with a quorum still serves those reads, marked as stale.
+/// How long a node without contact with a quorum still serves bounded reads, marked as stale.
 const STALE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The largest useful staleness bound.

@@ -62,7 +62,7 @@ pub(crate) fn credentials(
     url: &SinkUrl,
 ) -> Result<v1::SinkCredentials, BadField> {
     let given = normalise(field, wire)?;
-    // `parse` allows no @ in a path.
+    // `parse` allows no @ in a path, so an @ means that the URL has a user.
     let (is_plain, has_user) = (url.whole.starts_with("http://"), url.whole.contains('@'));
     let twice = "the URL has a user already; give only one of the two";
     let conflicts = [

@@ -177,7 +177,7 @@ impl AccessService for AccessHandler {
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
-        // Serve this however stale State is: it is the first call in troubleshooting.
+        // Answer even from a very stale State, because this is the first call that people make when troubleshooting.
         let reading = self.ctx.read(&call, ReadConsistency::Bounded(read_level::BOUND_DEFAULT)).await?;
         let principal = policy::authorize_role(&reading.state, &call.caller, call.action())?.principal();
         let allowed = Action::ALL.into_iter().filter(|action| rules::allows(principal.role, *action));
@@ -246,7 +246,8 @@ fn order(
     })
 }
 
-/// Refuses a standby's token that could not be redeemed in the current State. Redeeming it checks again.
+/// Refuses a standby's token that could not be redeemed in the current State. The check is repeated when the token is
+/// redeemed.
 fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
     let name = order.group.as_ref().unwrap_or(&order.name);
     if order.role == Role::Agent {

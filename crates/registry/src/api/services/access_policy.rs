@@ -333,7 +333,8 @@ fn explain(
     }
 }
 
-/// Operators do not see the requests that only admins can make, such as one that contains a policy.
+/// Whether the caller may see an approval. Operators do not see the requests that only admins can make, such as one
+/// that contains a policy.
 fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
     let (principal, request) = (grant.principal(), &approval.request);
     let is_readable = [request.permission, Action::ReadAccess]

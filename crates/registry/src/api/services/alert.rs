@@ -116,8 +116,8 @@ impl AlertHandler {
     }
 }
 
-/// The alert as the caller may see it. `None` if policies hide every tenant that it can be about. If they hide only
-/// some, its details are removed.
+/// The alert as the caller may see it. `None` if policies hide every tenant that the alert can be about. If policies
+/// hide only some of those tenants, the alert's details are removed.
 fn shown(
     state: &State,
     call: &AdmittedCall,
@@ -164,7 +164,8 @@ fn shown(
     Some(shown)
 }
 
-/// Whether the alert lists the tenant, or is about its group or channel and may affect more tenants than it lists.
+/// Whether the alert may affect the tenant. That is so if the alert lists the tenant. It is also so if the alert is
+/// about the tenant's group or channel, and its list of tenants is incomplete.
 fn may_affect(state: &State, alert: &Alert, shown: &v1::Alert, tenant: &Tenant) -> bool {
     let is_nearby = match alert.subject_type() {
         Subject::Channel => alert.subject == tenant.schema.channel.as_str(),

@@ -220,8 +220,8 @@ impl AuditHandler {
         self.ctx.archived(read).await
     }
 
-    /// The tenant that has this slug, or else the last deleted one that had it. Only the first record of a deleted
-    /// tenant's shard still holds its slug.
+    /// The tenant that has this slug, or else the last deleted one that had it. A deleted tenant's slug is found only
+    /// in the first record of the tenant's shard.
     async fn tenant_by_slug(&self, state: &State, slug: &str) -> Result<TenantId, Status> {
         if let Ok(tenant) = state.find_tenant(slug) {
             return Ok(tenant.id.clone());

@@ -33,7 +33,8 @@ const FILTER_BYTES_MAX: usize = 500;
 /// Appended to a page token while the name searched for has matched no principal and no record.
 const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
-/// The most time spent on the store. `MARGIN` is reserved for the registry's own records. Clients wait ten seconds.
+/// The longest search of the audit store. Clients wait ten seconds in total. The search also ends `MARGIN` before the
+/// call's deadline, to leave time for the registry's own records.
 const STORE_TIME: Duration = Duration::from_secs(6);
 const MARGIN: Duration = Duration::from_millis(1_500);
 
@@ -67,7 +68,8 @@ pub(crate) async fn sync(
     Ok(v1::SyncAuditLogResponse { stored_sequence: stored.map_err(|why| BadField::new("segments", why))? })
 }
 
-/// Searches on the node that received the call. A call forwarded to the leader returns only records not stored yet.
+/// Searches on the node that received the call. A call forwarded to the leader returns only the records in the leader's
+/// memory that are not in the audit store yet.
 pub(crate) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -51,7 +51,8 @@ impl CaService for CaHandler {
             let (issuing, roots) = (&state.cluster.issuing_chain_pem, &state.cluster.root_ca_pem);
             bundle::is_current(&wire.certificate_chain_pem, &wire.trusted_roots_pem, issuing, roots)
         };
-        // The caller's certificate may be newer than this node's State, so catch up if they differ.
+        // The caller's certificate may be newer than this node's State, so catch up if the certificate does not match
+        // the State's CA.
         let state = self.ctx.state_with(&call, is_current).await?;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let renew = !is_current(&state);

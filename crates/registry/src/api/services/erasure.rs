@@ -84,7 +84,8 @@ impl ErasureService for ErasureHandler {
 }
 
 impl ErasureHandler {
-    /// Finds the related tenants. An unreadable audit log does not stop an erasure; the receipt mentions it.
+    /// Finds the related tenants, such as clones. An unreadable audit log does not stop an erasure; the receipt then
+    /// says that the log could not be read.
     async fn family(
         &self,
         call: &AdmittedCall,

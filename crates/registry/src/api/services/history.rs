@@ -22,7 +22,8 @@ pub(super) struct Origins {
     /// When the cluster was created.
     pub founded: Option<Stamp>,
     pub lineage: Lineage,
-    /// For each tenant, the records that created its clones. They are in the clones' chains, not in its own.
+    /// For each original tenant, the audit records that created its clones. Each such record is in the clone's chain,
+    /// not in the original's.
     clonings: BTreeMap<TenantId, Vec<RecordFields>>,
 }
 

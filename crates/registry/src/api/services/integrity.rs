@@ -130,7 +130,8 @@ impl IntegrityHandler {
     }
 }
 
-/// The databases that a request names and its caller may see. `None` stands for the server's other data.
+/// The databases that a request names and its caller may see. A `None` entry stands for the server's data outside
+/// tenants' databases.
 fn select<'a>(
     state: &'a State,
     call: &AdmittedCall,
@@ -154,7 +155,8 @@ fn select<'a>(
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
-            // Include the server's other data only if no tenant is hidden: its result may name any replaced database.
+            // Include the data outside tenants' databases only if no tenant is hidden. The result of that check may
+            // name the old database that a restore left behind for any tenant.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }

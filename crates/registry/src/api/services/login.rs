@@ -350,8 +350,9 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
         .map_err(|_| BadField::new("login", "must be an id such as l_0123456789ab from `reeve db-login ls`"))
 }
 
-/// The audit reason, with only the keywords of the statement. The audit log cannot be erased, and the registry cannot
-/// tell a name from a value. PostgreSQL's own record of the statement has the names.
+/// Builds the audit record's reason from the caller's reason and the statement. Only the statement's keywords are kept:
+/// the audit log cannot be erased, and any other word may be personal data, because the registry cannot tell an
+/// identifier from a value. PostgreSQL's own record of the statement has the identifiers.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {

@@ -14,7 +14,8 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::policy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a report's response waits for the commit. It renews a lease, so a slow disk must not delay it long.
+/// How long the response to an agent's report waits for the commit. That response renews the primary's lease, so a slow
+/// disk must not delay it for long.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 

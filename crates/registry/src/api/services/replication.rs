@@ -27,7 +27,7 @@ use crate::api::status;
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// How long after an election every live member has reported to the new leader.
+/// Every live member reports to a new leader within this time after the election.
 const ALL_REPORTED_MS: u64 = 1_200;
 const REPORT_POLL: Duration = Duration::from_millis(50);
 
@@ -48,7 +48,8 @@ pub(crate) async fn sync(
         return ctx.at_leader_once(call, wire).await;
     };
     let state = read(ctx, call).await?;
-    // If the term has changed, another leader may have confirmed the read, and it has not seen this report.
+    // If the term has changed, another leader may have confirmed the read. That leader has not seen this report, so no
+    // lease may be granted.
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
@@ -59,8 +60,9 @@ pub(crate) async fn sync(
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
-    // The response replaces the member's list of peers. After a restore, that list may be the only record of the
-    // newest member, so do not respond until that member is awaited in the State.
+    // The response replaces the agent's list of peers. After a restore of the registry, that list may be the only
+    // record of a member that joined after the backup. So do not respond until the State records that the group is
+    // waiting for that member.
     if peers.iter().any(|peer| !group.has_member(peer)) {
         let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
         if !members_to_await(&state, group, &seen).is_empty() {
@@ -74,7 +76,8 @@ pub(crate) async fn sync(
     topology.has_new_streams =
         has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
-    // A member accepts replication only from peers in its list, so leave out the standbys that are held back.
+    // A member accepts replication only from peers in its list, so leave out the standbys that must not receive data
+    // because they do not meet an encryption requirement.
     let others = group.standbys().filter(|member| member.name != agent);
     for held in
         others.filter(|member| reeve_domain::group::encryption::is_held_back(&state, group, &member.name))
@@ -194,7 +197,8 @@ pub(crate) async fn manage(
             let end = end.unwrap_or_default();
             Action::DismissWal { member, end }
         }
-        // These need no real target: the state machine returns the stored response, or refuses the request.
+        // Any target will do here. The state machine answers a repeated request from its stored response, and refuses a
+        // switchover in a group that has no standby.
         RequestedAction::Switchover(_) if is_repeated || !state.replication.contains_key(&name) => {
             let target = group.primary.clone();
             Action::Switchover { target }

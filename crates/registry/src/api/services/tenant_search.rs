@@ -161,7 +161,8 @@ impl TenantSearch {
             .iter()
             .filter(|id| matching.as_ref().is_none_or(|matching| matching.contains(*id)))
             .filter_map(|id| state.tenants.get(id).map(Arc::as_ref));
-        // The token holds the tenant's id. Its position would show a limited caller how many other tenants exist.
+        // The page token holds the tenant's id and not its position in the ranking. The position would show a limited
+        // caller how many other tenants exist.
         let key = |tenant: &Tenant| format!("{} {}", ranking.id, tenant.id);
         Ok(self.cut(state, tenants, overviews, sees, key))
     }

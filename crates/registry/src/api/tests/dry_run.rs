@@ -147,7 +147,7 @@ async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
 /// Does a dry run, then the real call with the same request id. Both must succeed. Returns both responses.
 macro_rules! dry_run_then_apply {
     ($world:expr, $client:ident.$call:ident($request:expr)) => {
-        // Unoptimized, the values of all calls in one frame would overflow the stack.
+        // Box each call. In a debug build, the locals of all calls in one stack frame would overflow the stack.
         Box::pin(async {
             let call = stringify!($call);
             let mut request = $request;

@@ -50,7 +50,7 @@ pub(super) struct Store {
     operations: Tree,
     blocks: Tree,
     meta: Tree,
-    /// The coverage that readers use. The stored coverage lags it by the writes in `backlog`.
+    /// Which revisions the store holds, as readers see it. The stored coverage lags it by the writes in `backlog`.
     known: Mutex<Coverage>,
     backlog: Mutex<Backlog>,
     /// The first disk failure in a write or flush.

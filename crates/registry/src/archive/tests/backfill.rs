@@ -57,7 +57,8 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
     let archive = open(dir.path());
     write(&archive, &[changes[0].clone(), changes[2].clone()]);
     follow(&archive, &fleet);
-    // A second handle on the store, with this test acting as its writer. It appears to lag, so reads always wait.
+    // A second handle on the store, with this test acting as its writer. Raising `queued` makes the writer appear to
+    // lag, so every read waits for it.
     archive.shared.queued.fetch_add(1, Ordering::SeqCst);
     let (queue, inbox) = sync_channel(0);
     let asker = Archive {

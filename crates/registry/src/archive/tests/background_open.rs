@@ -85,7 +85,8 @@ fn a_flush_opens_the_archive_at_once() {
     assert_eq!(open(dir.path()).changes(Revision(1), 1_000).unwrap(), changes);
 }
 
-/// Otherwise, replaying a log that is longer than the buffer and the queue together would block forever.
+/// If a full buffer did not open the archive, replaying a log that is longer than the buffer and the queue together
+/// would block forever.
 #[test]
 fn a_full_startup_buffer_opens_the_archive_and_loses_no_change() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());

@@ -20,8 +20,8 @@ const BLOB_OFFSETS: usize = 16;
 /// How many offsets are tested in a file that is too large to test them all.
 const OFFSETS: usize = 300;
 
-/// Writes an archive in four sessions, and returns it with its changes. The first session predates the block file, and
-/// the second predates index pages.
+/// Writes an archive in four sessions, and returns it with its changes. The first session uses a cluster version
+/// without the block file, and the second one a version without index pages.
 fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);

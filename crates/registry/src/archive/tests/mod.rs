@@ -322,7 +322,8 @@ fn revisions_that_a_restore_skipped_are_not_a_gap() {
     assert!(archive.is_whole());
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
 
-    // The store's last revision covers the range, but it holds fewer changes than requested. The rest are still queued.
+    // Because of the skipped revisions, the store's last revision is beyond the requested range, although the store
+    // holds fewer changes than requested. The read must still wait for the queued changes.
     let later = fleet.changes(2);
     write(&archive, &later);
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), [all, later].concat());

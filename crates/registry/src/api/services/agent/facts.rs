@@ -1,4 +1,5 @@
-//! Holds an agent session's latest facts, and the provider's CA, which most heartbeats omit.
+//! Holds an agent session's latest facts, and the CA certificate of an external PostgreSQL server. The CA is kept
+//! separately because most heartbeats omit it.
 
 use std::sync::Arc;
 

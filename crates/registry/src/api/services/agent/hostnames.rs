@@ -28,8 +28,8 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
 }
 
 /// Rejects the name of a registry node or of another agent's instance, which the agent could then impersonate. Any
-/// agent may use loopback names, since they reach no other machine. The agents of an external group share its server,
-/// and may run on that host.
+/// agent may use loopback names, since they reach no other machine. The agents of an external group all manage the same
+/// server and may run on its host, so they may use that server's names.
 pub(super) fn check_free(
     state: &State,
     agent: &str,
@@ -49,7 +49,7 @@ pub(super) fn check_free(
         member.facts.endpoints.iter().chain(readers).map(|e| e.host.clone())
     });
     let taken: Vec<String> = nodes.chain(instances).filter(|host| !is_own_machine(host)).collect();
-    // Compare IP addresses in canonical form: one has many spellings, and a certificate stores the parsed value.
+    // Compare IP addresses in canonical form: an address has many spellings, and a certificate stores the parsed value.
     let trim = |host: &str| {
         let bare = host.trim_matches(['[', ']']);
         let address = bare.parse::<IpAddr>();

@@ -39,7 +39,8 @@ pub(in crate::api) struct DeliveredRecords {
 }
 
 impl DeliveredRecords {
-    /// Parses the records that an agent reports holding. Records of deleted objects need no response.
+    /// Parses the records that an agent reports holding. Records marked `gone` are skipped, because nothing more is
+    /// sent for a deleted object.
     pub(in crate::api) fn parse(held: &[HeldRecord]) -> Result<DeliveredRecords, BadField> {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
@@ -111,7 +112,7 @@ impl DeliveredRecords {
         let is_elsewhere = |tenant: &Tenant| tenant.placement.group != group.name;
         let changed = seen.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
-            // Every session scans every change, and most concern other groups.
+            // Skip other groups' tenants cheaply, because every session scans every change.
             DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
             // The record is unchanged since the last scan, so it was already delivered.
             DiffItem::Update { old, new } if agent_record::says_the_same(old.1, new.1) => None,

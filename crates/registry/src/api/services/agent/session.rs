@@ -47,7 +47,7 @@ const REPORTS_MAX: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that sends nothing for this long is closed. Heartbeats come every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Each report and each transition may take this long to be committed.
+/// Each report and each change of facts may take this long to be committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the agent's rights are checked when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -135,7 +135,7 @@ impl Session {
         let state = self.ctx.state_with(&call, |state| state.group_of_agent(&self.agent).is_some()).await?;
         let reading = self.ctx.stale();
         let group = self.group(&state)?;
-        // An agent of the wrong kind must get no order.
+        // An agent for an external server must get no orders for a Reeve-managed group, and vice versa.
         if let Some(facts) = &hello.facts {
             external::check_kind(&state, &group.name, facts.external.is_some())
                 .map_err(|refusal| convert::refusal(&refusal))?;
@@ -152,7 +152,8 @@ impl Session {
         put(outbox, Down::Welcome(welcome)).await
     }
 
-    /// Sends each attempt at an open step once. It wakes only for changes that create work, which most do not.
+    /// Sends each attempt at an open step once. The loop wakes only for changes that create work, and ignores all
+    /// others.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
@@ -196,8 +197,8 @@ impl Session {
         }
     }
 
-    /// Signs on a blocking thread, one batch at a time per node, and returns how long it took. Otherwise agents that
-    /// all lack their records at once would block every caller for seconds.
+    /// Signs on a blocking thread, one batch at a time per node, and returns how long it took. Without that limit, many
+    /// agents that need their records at once would block all other callers for seconds.
     async fn sign(
         &self,
         state: StateView,
@@ -340,7 +341,8 @@ impl Session {
         };
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
-        // Omit what older nodes cannot read. Every heartbeat carries the facts, so none is lost after an upgrade.
+        // Omit what older nodes cannot read. Every heartbeat repeats the facts, so the omitted ones are stored once the
+        // cluster is upgraded.
         facts.software.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         facts.encryption.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         if state.cluster.version < version::RELEASE_0_1 {

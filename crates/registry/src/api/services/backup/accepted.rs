@@ -1,4 +1,5 @@
-//! Adds to an evacuation's report the differences that each tenant's load accepted.
+//! Adds to an evacuation's report the differences that were accepted when each tenant's data was loaded on the new
+//! group.
 
 use reeve_convert as convert;
 use reeve_domain::State;
@@ -32,7 +33,7 @@ pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::
     report
 }
 
-/// Lists the accepted differences in a proof. Empty if there are none.
+/// Lists the accepted differences in the `proof` lines of an operation's steps. Empty if there are none.
 fn describe<'a>(proof: impl Iterator<Item = &'a String>, operation: &str) -> String {
     let mut listed = String::new();
     for difference in proof.filter_map(|line| line.strip_prefix(ACCEPTED)) {

@@ -1,7 +1,8 @@
 //! Gives an agent the store and the key that its open step needs.
 //!
-//! The registry keeps no backup key. Each key is in its store, encrypted with the root key and bound to its tenant. An
-//! agent gets a key only for a step that is committed and audited, or while it must copy one of the tenant's backups.
+//! The registry keeps no backup key. Each tenant's key is kept in the backup store, encrypted with the root key and
+//! bound to that tenant. An agent gets a key only for a step that is committed and audited, or while it must copy one
+//! of the tenant's backups.
 
 use reeve_convert as convert;
 use reeve_domain::backup::{self, Store, store};
@@ -60,7 +61,7 @@ pub(crate) async fn key(
     let object = wrapped_key.clone();
     let opened =
         blocking(move || with_object(&first_id, &object, || tenant_key::open(&keys, &tenant, &object)));
-    // Errors made with `later` may clear, and do not mean that a backup is damaged.
+    // `later` builds the errors that may be temporary. They do not mean that a backup is damaged.
     let later = |why: String| convert::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
@@ -75,7 +76,8 @@ pub(crate) async fn key(
     })
 }
 
-/// Checks that the calling agent has work that needs what it requests. Returns the State that shows this.
+/// Checks that the calling agent has work that needs the requested secret. Returns the State in which that work was
+/// found.
 pub(crate) async fn authorize(
     ctx: &HandlerContext,
     call: &AdmittedCall,

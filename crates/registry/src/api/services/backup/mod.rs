@@ -330,7 +330,8 @@ impl BackupService for BackupHandler {
         lookup::check_short_text("tenant", &wire.tenant)?;
         let permit = self.fleet_permit(&call)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        // Accept an existing tenant too: a retry then gets its stored response, and any other request is refused.
+        // Look for an existing tenant too, because a retry finds the tenant already undeleted and must get its stored
+        // response. The state machine refuses any other request for an existing tenant.
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
         let missing =
             || status::no_tenant(&format!("{} that was deleted and still has a backup", wire.tenant));

@@ -1,4 +1,4 @@
-//! Starts and plans a tenant's move, and serves the agent that follows its changes.
+//! Starts and plans a tenant's move, and serves the agent that replicates the tenant's changes during an online move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,8 @@ use crate::api::services::tenant::operation_of;
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// The time limit for fetching all sizes, which a follower requests one by one. The rest are estimated from backups.
+/// The time limit for fetching all sizes, which a follower requests one by one. Sizes that are not fetched in time are
+/// estimated from backups.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn start(
@@ -70,7 +71,7 @@ pub(super) async fn start(
     }
     if wire.plan && operation.step(Goal::PlanMove).is_some() {
         (order.operation, order.to) = (new_operation(), Some(to.clone()));
-        // Propose without the request id, so that it stays usable for the move itself.
+        // Propose without the request id, so that the id stays usable for the move itself.
         let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));
         let (id, _) = operation_of(&ctx.propose(call, permit, command).await?)?;
         response.plan_operation = id.to_string();
@@ -106,7 +107,8 @@ pub(crate) async fn sync(
         return Err(error::status(Reason::PermissionDenied, "only an agent makes this call", &[]));
     };
     let order = convert::online::hold_from_wire(agent, wire)?;
-    // Read linearizably: an older State may show a hold that has ended.
+    // Read linearizably: an older State may show the tenant's writes as still held for the switch, although the hold
+    // has ended.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;

@@ -56,7 +56,9 @@ pub(crate) async fn sync(
     let checks = checks.collect::<Result<Vec<_>, _>>()?;
     let copies = wire.copies.iter().map(|report| backup_store::copy_report_from_wire(&agent, report));
     let copies = copies.collect::<Result<Vec<_>, _>>()?;
-    // Read linearizably: with an older State, a member would remove its marker before the others have checked it.
+    // Read linearizably. Each member writes a marker object to the store under test, and removes it once the check is
+    // no longer listed. An older State might not list the check, and the marker would be gone before the other members
+    // have read it.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let checks = checks.into_iter().filter(|r| state.store_checks.values().any(|c| c.id == r.check));

@@ -16,7 +16,8 @@ use super::rules;
 use super::secrets::Secrets;
 use crate::authority::Authority;
 
-/// Once a response has this size, it takes no more streams' rules. The agent gets those in later responses.
+/// Once a response has this size, no more streams' rules are added to it. The agent gets the remaining rules in later
+/// responses.
 const RULES_BYTES_MAX: usize = 2 << 20;
 /// The maximum size of all orders. It leaves space in the message for the allowed hosts.
 const ORDERS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (128 << 10);

@@ -66,7 +66,7 @@ pub(crate) async fn list(
     Ok(v1::ListStreamsResponse { streams, next_page_token })
 }
 
-/// Whether the stream exists, and the caller may see every tenant that it sends.
+/// Whether the stream exists, and the caller may see every tenant whose changes the stream sends.
 pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bool {
     match state.cdc.tenant_of(id) {
         Some(tenant) => grant.sees_id(tenant),

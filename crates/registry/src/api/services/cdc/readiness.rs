@@ -1,4 +1,5 @@
-//! Adds to a stream's status the standbys that could not continue it after a failover, based on their last reports.
+//! Adds a warning to a stream's status for each standby that could not continue the stream after a failover. The
+//! warnings are based on the standbys' last reports.
 
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::replication::Role;

@@ -27,8 +27,8 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
     parse(field.to_owned(), names)
 }
 
-/// Encodes the rules for storage. Rules for tables outside `tables` are kept if they fit, because a listed table's
-/// parent and children need theirs. `tables` must be sorted.
+/// Encodes the rules for storage. Rules for tables outside `tables` are kept if they fit, because the parent and child
+/// tables of a listed table need rules too. `tables` must be sorted.
 pub(super) fn encode(
     rules: Option<&v1::MaskRules>,
     tables: &[String],

@@ -16,7 +16,8 @@ use crate::api::request::sink::{self, SinkUrl};
 use crate::api::status;
 use crate::authority::Authority;
 
-/// Limits a stream's credentials, because every message to a primary carries those of all its streams.
+/// Limits a stream's credentials, because every message to a primary carries the credentials of all that primary's
+/// streams.
 const CREDENTIALS_BYTES_MAX: usize = 32 << 10;
 
 /// The fields that release 0.3 added are left out while empty.

@@ -43,7 +43,8 @@ pub(crate) async fn sync(
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
     let news = report::plan(&state, &agent, &observed, controllers::now(&state));
-    // Store the reports first, so that a caller who sees the stream accepted also sees whether it awaits a restart.
+    // Store the reports before proposing. A caller that sees the stream as accepted then also sees whether PostgreSQL
+    // must restart for it.
     {
         let mut all = ctx.node.streams.lock();
         // An agent reports every stream that it runs, so these reports replace all of its earlier ones.

@@ -60,7 +60,8 @@ pub(crate) async fn update(
     }
     let known = edit::definition(&state, &id).map_err(|refusal| convert::refusal(&refusal))?;
     let permit = grant.permit(&state, known.spec.source.tenant())?;
-    // Answer a retry from the stored response: it may not be valid for the stream that its first attempt changed.
+    // Answer a retry from the stored response. The first attempt has changed the stream, so the same request may no
+    // longer pass validation.
     let first = state.requests.recall(call.caller.id(), &key).and_then(Result::ok);
     if let Some(first) = first.filter(|first| first.outcome.is_ok()) {
         return request.response(ctx, &state, &id, first.revision);

@@ -157,7 +157,8 @@ impl ClusterService for ClusterHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
-            // Learn the current leader first, so that a different leader afterwards means that the transfer succeeded.
+            // Learn the current leader first, because a later change of leader is taken as proof that the transfer
+            // succeeded.
             self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             let is_transfer_target =
                 |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);

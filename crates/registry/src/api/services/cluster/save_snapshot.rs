@@ -26,7 +26,7 @@ const QUEUE_MAX: usize = 8;
 type Sender = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Status>>;
 
-/// Writes the audit record, then streams the State that includes it, followed by the archive.
+/// Writes the audit record, then streams the State that includes that record, followed by the archive.
 pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let witness = AuditOnly {

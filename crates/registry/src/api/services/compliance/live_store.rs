@@ -1,4 +1,4 @@
-//! Amends the checks of the audit logs with what the audit store holds now.
+//! Reads the audit store, and adds missing or unreadable objects to a compliance report's audit log checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,8 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Looks for the last checkpoint, and for the last segments of these tenants' members.
+    /// Looks for the last checkpoint, and for the last audit log segment of each member that hosts one of these
+    /// tenants.
     pub(super) async fn find(node: &NodeContext, state: &State, tenants: &[&Tenant]) -> Faults {
         let deadline = Instant::now() + TIMEOUT;
         let stores = regional::all(state).into_iter().cloned().collect();

@@ -111,7 +111,7 @@ pub(super) async fn check(
     if let Some(own) = own.filter(|own| wire.active && own.kind == Kind::Browser) {
         let (id, now) = (session::id_of(&own.secret_hash), controllers::now(&state));
         let previous = ctx.node.sign_ins.note_use(&state, id.clone(), now);
-        // Try at most once a second, because attempts pile up without a quorum.
+        // Try to record the use at most once a second, because attempts pile up without a quorum.
         let is_new_second = previous.is_none_or(|previous| previous.0 / 1_000 != now.0 / 1_000);
         if own.touch_due() <= now && is_new_second {
             tokio::spawn(touch(ctx.clone(), call.clone(), id));

@@ -146,7 +146,8 @@ pub(super) async fn finish_browser(
     wire: v1::FinishBrowserSignInRequest,
 ) -> Result<v1::FinishBrowserSignInResponse, Status> {
     let flow = code_flow(ctx, &wire.token)?;
-    // Refuse an empty secret: anyone can compute its OAuth state, and a browser without the cookie would match it.
+    // Refuse an empty secret: anyone can compute the OAuth state for it, so any browser without the sign-in cookie
+    // would pass the check.
     if wire.token.is_empty() || flow.state() != wire.state {
         return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }
@@ -227,7 +228,8 @@ async fn admit(
         Ok(role) => return Ok((id, *role)),
     };
     if sso::known_principal(state, &account.person.subject).is_some() {
-        // Record the refusal under the person's id. Admission records it as anonymous, where a search would miss it.
+        // Record the refusal under the person's id. The admission middleware records it as anonymous, so a search for
+        // the person would miss that record.
         policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
         let withdrawal = Withdraw::all(state, &id, why.clone(), account.role.is_err());
         let is_news = withdrawal.is_refused && !state.identities.refused.contains_key(&id);

@@ -1,4 +1,5 @@
-//! KeyService: lists the keys, and stages changes of the key ring. The node that receives a call contacts the provider.
+//! KeyService: lists the keys, and stages changes of the key ring. The node that receives a call contacts the key
+//! provider itself.
 
 mod list;
 mod stores;
@@ -256,7 +257,7 @@ fn current_ring(ctx: &HandlerContext, state: &State) -> Result<Arc<KeyRing>, Sta
     }
 }
 
-/// Runs work on a blocking thread, if it reads the whole State or may call the provider.
+/// Runs `work` on a blocking thread. Use it for work that reads the whole State or may call the key provider.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
@@ -271,7 +272,7 @@ pub(super) fn with_object<T>(
     object: &[u8],
     work: impl FnOnce() -> Result<T, Error>,
 ) -> Result<Option<T>, String> {
-    // Check the ring's id: two clusters may share a provider, which would then decrypt the other's objects too.
+    // Check the ring's id: two clusters may share a key provider, and that provider would decrypt the objects of both.
     if reeve_keys::tenant_key::ring_of(object).is_some_and(|ring| ring.first != first_id) {
         return Ok(None);
     }

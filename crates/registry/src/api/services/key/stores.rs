@@ -1,4 +1,5 @@
-//! Assigns one agent to each backup store, to write the current key ring there and re-encrypt its tenants' key objects.
+//! Assigns one agent to each backup store, to write the current key ring there and re-encrypt the tenants' backup keys
+//! in that store.
 
 use reeve_domain::backup::{Store, wal_archive};
 use reeve_domain::cluster::keys::{self, Order, Ring};

@@ -202,7 +202,8 @@ fn check_name(text: &str) -> Result<(), BadField> {
     }
 }
 
-/// A rollout with what it waits for, and its running and failed tenants. Only a caller who sees every tenant gets it.
+/// A rollout with what it waits for, and its running and failed tenants. The caller must be allowed to see every tenant
+/// of the rollout.
 async fn detailed(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -235,7 +236,8 @@ async fn detailed(
             ..named(state, tenant)
         })
     });
-    // `reeve rollout exec` needs every running tenant, and has at most `JOBS` of them.
+    // Leave space in the list for the running tenants, because `reeve rollout exec` needs all of them. At most `JOBS`
+    // run at once.
     let reserved = found.jobs.map_or(0, |_| *rollout::JOBS.end() as usize);
     let failed = failed.take(TENANTS_SHOWN_MAX - reserved);
     shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();

@@ -1,7 +1,8 @@
 //! Caches recently encoded resolutions, because the processes of a service request the same tenants.
 //!
-//! An entry is reused only while the State still shares the claims, groups and tenant that it was built from, so it
-//! equals a fresh result. Authorization is not cached: it is checked on each call.
+//! An entry is reused only while the claims, the groups and the tenant that it was built from are unchanged, which is
+//! checked by pointer. So a cached result always equals a fresh one. Authorization is not cached: it is checked on each
+//! call.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -33,7 +34,8 @@ struct CacheContents {
 
 struct CachedResolution {
     id: TenantId,
-    /// Compared by pointer. A weak reference keeps the allocation from being reused, but not the tenant's keys alive.
+    /// Compared by pointer. A weak reference prevents the address from being reused, and does not keep the tenant's
+    /// keys in memory.
     tenant: Weak<Tenant>,
     bytes: Bytes,
 }

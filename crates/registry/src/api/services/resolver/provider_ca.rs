@@ -1,4 +1,5 @@
-//! Decides which resolutions of a stream or batch include a provider's CA, which can be far larger than they are.
+//! Decides which resolutions of a stream or batch include the CA of an external PostgreSQL provider. Such a CA can be
+//! far larger than the rest of a resolution.
 
 use std::collections::HashSet;
 

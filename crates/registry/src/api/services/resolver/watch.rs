@@ -168,7 +168,8 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
-                // Do not resume if policies apply or have changed: it is unknown which tenants the watcher has.
+                // Do not resume if policies apply or have changed: it is unknown which tenants the watcher has already
+                // received.
                 let state = self.ctx.state();
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
@@ -244,8 +245,8 @@ impl Watcher {
         })
     }
 
-    /// Lists the current State, and subscribes from its revision. Checks freshness again, since the permit may come
-    /// long after the catch-up.
+    /// Lists the current State, and subscribes from its revision. Checks freshness again, because the wait for the
+    /// listing permit may have been long.
     async fn list(&self, send: &Sender) -> Result<(Revision, Subscription), StreamEnd> {
         let reading = self.ctx.stale();
         if reading.freshness.stale {
@@ -343,8 +344,8 @@ impl Watcher {
             revision: reading.state.revision,
             as_of: reading.staleness.and_then(|age| now.checked_sub(age)),
         };
-        // Never report a revision ahead of what was delivered, since a stream resumes from it, and never understate the
-        // age.
+        // Report the cursor and not the State's revision, because the watcher resumes from the bookmark's revision.
+        // Likewise, report the age of the stream and not that of the State.
         let age = marks.age(cursor, view, Instant::now());
         let mut freshness = self.ctx.freshness(cursor, age);
         if Mutant::BookmarkAhead.is_planted() {

@@ -241,7 +241,7 @@ struct Subject<'a> {
     group: &'a Name,
 }
 
-/// The last copy, undelete or import of this name that failed, and so left no tenant.
+/// Finds the last clone, undelete or import with this slug or id that failed, and so left no tenant.
 fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let named = state.operations.values().filter(|one| {
         (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)

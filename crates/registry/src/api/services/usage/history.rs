@@ -46,7 +46,7 @@ pub(super) async fn get(
             state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
-            // The samples also include tenants that have left the group.
+            // Require fleet scope, because the samples also include tenants that have left the group.
             if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";
@@ -61,7 +61,7 @@ pub(super) async fn get(
         }
     };
 
-    // Ask spare agents too: one of them may have been the acting agent earlier.
+    // Ask an external group's spare agents too, because one of them may have managed the server earlier.
     let (mut members, mut answers) = (Vec::new(), Vec::new());
     for name in groups {
         for member in state.groups.get(name).map_or(&[][..], |group| &group.members[..]) {

@@ -68,7 +68,8 @@ pub(super) async fn plan(
     search.await.map_err(|error| status::internal("planning a rebalance", &error))
 }
 
-/// The tenants for which this caller has an open request to approve a move. No other caller can use that approval.
+/// The tenants whose move this caller has an open approval for. Other callers' approvals do not count, because only the
+/// requester can use an approval.
 fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
     let now = controllers::now(state);
     let open = state.policies.approvals.values().filter(|approval| {

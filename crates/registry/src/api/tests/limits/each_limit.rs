@@ -367,7 +367,7 @@ async fn silent_connections_hold_no_handshake_permit_and_the_oldest_is_evicted()
         .await
         .expect("silent connections blocked a client")
         .unwrap();
-    // With the active connection there were five, so the first was closed.
+    // The client's connection was the fifth and the limit is four, so the oldest silent connection was closed.
     let first = silent[0].read_u8();
     let closed = tokio::time::timeout(TIMEOUT, first).await.expect("the oldest was not closed");
     assert!(closed.is_err());

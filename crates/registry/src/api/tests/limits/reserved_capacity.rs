@@ -17,7 +17,8 @@ use crate::config::Limits;
 
 const MOST: usize = 1 << 20;
 
-/// A node with one call permit, which a slow request holds together with nearly the whole byte limit.
+/// A node that allows one call at a time. A slow request holds that call's permit, and uses nearly the whole limit on
+/// request bytes.
 async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let world = TestNode::with_limits(Limits {
         calls: 1,

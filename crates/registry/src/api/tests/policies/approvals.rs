@@ -1,4 +1,4 @@
-//! A request that needs a second person.
+//! Tests of requests that need a second person's approval.
 
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 
@@ -89,7 +89,7 @@ async fn the_approver_is_another_person_whom_the_policies_allow() {
     let hidden = forbid_on_prod("tenant.read").replace("principal", r#"principal == Person::"dan""#);
     fleet.apply("hidden", &hidden).await;
 
-    // Removing the label would avoid the approval of a deletion, so it needs one itself.
+    // Without the label, the tenant could be deleted without approval. So removing the label needs an approval too.
     let own = pending(relabel(&fleet.admin, "prod", labels("dev")).await);
     let refused = decide(&bob, &own, true).await.unwrap_err();
     assert!(refused.message().contains("the requester enrolled your identity"), "{refused:?}");
@@ -140,7 +140,7 @@ async fn an_approval_does_not_remove_a_label_that_was_added_after_it() {
     assert_ne!(pending(relabel(&bob, "prod", labels("dev")).await), approval);
 }
 
-/// Suspends `prod` with a new operator token of this name.
+/// Creates an operator token of this name. Returns a closure that suspends `prod` with that token.
 async fn token_caller(fleet: &Fleet, name: &str) -> impl AsyncFn() -> Result<(), Status> + use<> {
     let token = api_token(&fleet.world, name, v1::Role::Operator, &[]).await;
     let channel = Web::of(&fleet.world, Options::default()).channel(&token);

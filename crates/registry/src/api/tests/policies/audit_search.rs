@@ -17,7 +17,7 @@ use crate::{NodeContext, controllers};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// An agent's chain.
+/// A fake member that signs a chain of audit segments.
 struct Member<'a> {
     fleet: &'a Fleet,
     name: &'static str,
@@ -157,7 +157,8 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     assert!(known.breaks[&name].detail.starts_with("segments 7 to 8 "), "{known:?}");
     assert_eq!((known.members[&name].entry, known.members[&name].sequence), (7, 9));
 
-    // The agent's folder is restored from a copy, and then lost.
+    // First the agent's folder is restored from a copy, which repeats a sequence number. Then the folder is lost, which
+    // starts a new chain.
     for (sequence, chain_id, expected) in [(8, "a", "does not follow"), (0, "b", "new chain")] {
         (member.head.sequence, member.head.chain_id) = (sequence, chain_id.repeat(32));
         store(&successor, "vn-1", &[member.seal("prod", "other", 0)]).await;

@@ -107,7 +107,8 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
     fleet.apply("p", &forbid_on_prod("key.export").replace(IS_PROD, "true")).await;
     assert_refused(send(&fleet.admin, Rpc::KeyExportKeyRing, ()).await, "p");
 
-    // Calls still work if they do not touch the protected tenant, or leave the policy applying to it.
+    // Calls still work if they do not touch the protected tenant, or if the policy still applies to that tenant
+    // afterwards.
     fleet.apply("p", &forbid_on_prod("credential.read")).await;
     enrol(&fleet.world, v1::Role::Service, "of-dev", &["dev"]).await;
     let more = labels("prod").into_iter().chain([("tier".to_owned(), "gold".to_owned())]);

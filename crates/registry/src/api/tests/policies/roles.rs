@@ -47,7 +47,8 @@ async fn grpc_follows_the_table_with_and_without_policies() {
             for (role, channel) in &callers {
                 let is_allowed = may_call(*role, rpc);
                 let mut results = vec![("an empty request", send(channel, rpc, ()).await)];
-                // With an allowed role, a sample could change the node or the caller's own access.
+                // Send the sample only where it must be refused. A sample that succeeded could change the node or the
+                // caller's own access.
                 if !is_allowed && let Some(sample) = samples::message(rpc) {
                     results.push(("the sample", send(channel, rpc, sample).await));
                 }

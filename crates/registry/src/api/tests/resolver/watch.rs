@@ -133,8 +133,8 @@ async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
 }
 
-/// GHSA-xg4h-6gfc-h4m8 and similar: rights are checked at delivery, as of the change's own revision, even if the hub
-/// publishes the change before State.
+/// A watcher's rights are checked against a State that includes the change to be delivered. This holds even if the hub
+/// publishes the change before that State is published. Compare GHSA-xg4h-6gfc-h4m8.
 #[tokio::test]
 async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     let world = TestNode::founded().await;
@@ -200,7 +200,8 @@ async fn a_stream_gets_bookmarks_while_only_other_tenants_change() {
     }
 }
 
-/// Watchers with fleet scope share one encoding. A watcher with limited scope gets its own, with only its tenants.
+/// Watchers with fleet scope share one encoded message. A watcher with limited scope gets its own, with only its
+/// tenants.
 #[tokio::test]
 async fn a_limited_watcher_gets_only_its_tenants_while_others_get_all() {
     let (world, mut hand, _) = onboarding("cho-ray").await;

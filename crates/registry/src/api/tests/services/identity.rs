@@ -174,7 +174,7 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     access.revoke_principal(revoke).await.unwrap();
     assert_eq!(end_of(stream).await, "SIGN_IN_REQUIRED");
-    // The node knows this by itself, so a slow or missing leader cannot change the answer.
+    // The node's own State shows that the session has ended, so a slow or missing leader cannot change the answer.
     let rounds = world.node.consensus.read_rounds();
     for _ in 0..20 {
         assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");

@@ -121,7 +121,8 @@ async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     rejoin::check(&config.data_dir).unwrap();
     assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
 
-    // The rejoin is interrupted between the response and saving the certificate. Repeating it creates no third id.
+    // Interrupt the rejoin after the response, before the certificate is saved. Repeating the rejoin must not create
+    // yet another id.
     std::fs::create_dir(path("ca.crt.tmp")).unwrap();
     rejoin::rejoin(&config, None).await.unwrap_err();
     assert_eq!(roll(), [1, 3]);
@@ -181,7 +182,7 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     let token = node_token(&world, folder.path().join("token")).await;
     join::join(&second_node(&world, folder.path()), &token).await.unwrap();
 
-    // An incompatible version leaves its token registered but not redeemed.
+    // A rejoin with an incompatible version fails, and leaves its token registered but not redeemed.
     let mut thief = ClusterServiceClient::new(world.channel_as(STOLEN));
     let stock = [comeback(), comeback(), comeback()];
     for mut unfit in stock.clone() {
@@ -218,8 +219,8 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     assert_eq!(world.state().nodes.len(), 1);
 }
 
-/// A redeemed token gets its original response. An interrupted rejoin that finds the old node's leftover request must
-/// not mistake the old id for the new one.
+/// Repeating a join request returns the original response, with the old id. An interrupted rejoin may find and repeat
+/// the old node's leftover request. It must not take the id in that response for its new id.
 #[tokio::test]
 async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     let world = TestNode::founded().await;

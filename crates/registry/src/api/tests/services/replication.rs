@@ -188,7 +188,8 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
 async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
     let (node, one, two) = pair().await;
     let switchover = || Action::Switchover(Switchover::default());
-    // On a slow machine the primary's report may have expired, which is refused and not remembered.
+    // Retry, because on a slow machine the primary's report may have expired. The switchover is then refused, and its
+    // request id stays usable.
     let begun = until(async || {
         one.sync(&primary(1, "vn-2")).await;
         manage(&node, "s-1", switchover()).await.ok()

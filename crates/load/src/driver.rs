@@ -1,7 +1,7 @@
 //! Runs calls for a set time, in a closed loop or at a fixed rate (open loop).
 //!
-//! In an open loop, a call that had to wait for a free worker is timed from its scheduled start. A slow response
-//! therefore counts against every call that it delayed.
+//! In an open loop, each call is timed from its scheduled start, even if it had to wait for a free worker. A slow
+//! response therefore also raises the latency of every call that it delayed.
 
 use std::future::Future;
 use std::num::NonZeroU32;

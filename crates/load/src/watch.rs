@@ -27,7 +27,7 @@ use crate::write;
 
 /// The number of streams that are opened concurrently.
 const OPENING: usize = 64;
-/// The error reason of a change that a watcher did not receive within `HEAR_TIMEOUT` after the last change.
+/// The error reason for a change that a watcher still lacks `HEAR_TIMEOUT` after the run's last change was made.
 const NOT_RECEIVED: &str = "NOT_HEARD";
 const HEAR_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -81,7 +81,7 @@ impl Agent {
         self.is_external
     }
 
-    /// The folder with all files of its host.
+    /// The folder that holds all files of the agent's simulated host.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -138,8 +138,8 @@ impl Agent {
         self.process.kill9()
     }
 
-    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. Its guard and PostgreSQL keep
-    /// running.
+    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. PostgreSQL keeps running, and
+    /// so does the guard process that stops a primary whose lease has expired.
     pub fn kill9_and_keep_down(&self) -> Result<()> {
         self.process.retire();
         self.process.kill9()

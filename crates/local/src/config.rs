@@ -17,7 +17,7 @@ pub(crate) struct AgentConfig {
     pub(crate) nodes: Vec<String>,
     pub(crate) port: u16,
     pub(crate) advertise_port: u16,
-    /// The port at which the other members of its group reach it, if that differs from the clients' port.
+    /// The port at which the other members of the group reach this PostgreSQL, if that differs from the clients' port.
     pub(crate) replication_port: Option<u16>,
     pub(crate) run_as: Option<String>,
     pub(crate) schemas: Vec<(String, PathBuf)>,
@@ -73,7 +73,7 @@ impl AgentConfig {
             ("listen", "127.0.0.1".into()),
             ("port", Value::from(i64::from(self.port))),
             ("socket_dir", text(&self.socket_dir())),
-            // Many instances share this machine.
+            // Keep it small, because many instances share this machine.
             ("memory_mb", 256.into()),
             ("network", "default".into()),
             ("advertise_host", "127.0.0.1".into()),

@@ -1,5 +1,5 @@
-//! A test consumer of change streams. It applies events as `docs/reference/change-events.md` specifies, and records
-//! each event that contradicts its rows.
+//! A test consumer of change streams. It applies events to an in-memory copy of the rows, as
+//! `docs/reference/change-events.md` specifies, and records each event that contradicts that copy.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -46,8 +46,8 @@ pub struct Replica {
     tables: BTreeMap<String, BTreeMap<String, Vec<Value>>>,
     /// Whether it has a complete snapshot, with no gap after it.
     pub is_complete: bool,
-    /// The tables that are being sent again. This is only for assertions: the rows are built solely from the event
-    /// kinds of release 0.2.
+    /// The tables whose snapshot is being sent again. The table snapshot events only update this set. They never change
+    /// the rows, because a consumer written for release 0.2 does not know those events.
     pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,

@@ -29,7 +29,8 @@ const PORT: u32 = 5432;
 const HANDS_MAX: u32 = 1_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The revision of each signed record received, by subject. Like a real agent, it reports them to avoid resends.
+/// The revision of each signed record received, by subject. Like a real agent, the fake one reports these revisions
+/// when it reconnects, so that the registry does not send the records again.
 type RecordRevisions = BTreeMap<String, u64>;
 
 /// Creates a region with `count` fake agents, each in its own group. They run until the returned set is dropped.
@@ -137,7 +138,7 @@ fn facts() -> MemberFacts {
         postgres_version: "16.4".to_owned(),
         postgres_up: true,
         system_identifier: "1".to_owned(),
-        // Otherwise the registry refuses to rotate its keys.
+        // The registry refuses to rotate its keys unless every agent reports this capability.
         steps: vec!["keys".to_owned()],
         ..Default::default()
     }

@@ -13,14 +13,15 @@ use reeve_client::JoinToken;
 
 /// 256 bits in base64url.
 const SECRET_CHARS: usize = 43;
-/// The minimum number of both upper-case and lower-case letters. Only one secret in 50,000 has fewer.
+/// A secret is expected to have at least this many upper-case letters, and as many lower-case ones. Only one secret in
+/// 50,000 has fewer.
 const CASE_MIN: usize = 5;
 /// How a P-256 key begins, as PKCS #8 in base64.
 const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
 /// MessagePack's `str 8`.
 const SHORT_TEXT: u8 = 0xd9;
-/// Files whose names contain one of these are skipped. They are meant to hold secrets, or are disk images with such
-/// files.
+/// Files whose names contain one of these are skipped. Such files are meant to hold secrets, or are disk images that
+/// contain such files.
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
 /// Searches these files and folders. The root key must be passed in, because it has no recognisable format.
@@ -93,8 +94,8 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // Padded base64 belongs to a certificate or a SCRAM verifier. The prefix check covers a verifier that is cut
-        // off at the end of a page.
+        // Padded base64 is not a secret: it belongs to a certificate or a SCRAM verifier. A verifier that is cut off at
+        // the end of a page has lost its padding, so it is recognised by the `=$` or `=:` before its last part.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
         let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
@@ -111,9 +112,9 @@ fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_+/".contains(&byte)
 }
 
-/// Detects a secret in MessagePack or protobuf. Both prefix a string with its length, and 43 is the base64 character
-/// `+`. Before the length comes the `str 8` marker or a field tag. The bytes after the string may also look like
-/// base64.
+/// Detects a secret in MessagePack or protobuf, where it is not a word on its own. Both formats put a length byte
+/// before a string, and the length 43 is the base64 character `+`. So the word starts with `+`, and the byte before it
+/// is the `str 8` marker or a field tag. The word may be longer than the secret, if the next bytes look like base64.
 fn is_packed(word: &[u8], before: Option<&u8>) -> bool {
     let is_tag = |byte: &u8| byte & 7 == 2 && *byte > b'\n' && !byte.is_ascii_graphic();
     let text = word.strip_prefix(b"+").and_then(|text| text.get(..SECRET_CHARS));

@@ -85,8 +85,8 @@ impl Postgres {
 
     /// Stops all of its processes with SIGSTOP. Its agent and guard keep running.
     pub fn freeze(&self) {
-        // Stop the postmaster first, so that it forks no more. The guard also has the data folder in its arguments, so
-        // select processes by their working directory.
+        // Stop the postmaster first, so that it forks no more children. Select the children by their working directory:
+        // `host::processes` also returns the guard, which has the data folder in its arguments.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
         for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {

@@ -1,4 +1,5 @@
-//! Compares a backup with `pg_dump -Fc`, a restore with `pg_restore`, and the pause of a swap with a switchover's.
+//! Compares a backup with `pg_dump -Fc`, and a restore with `pg_restore`. It also compares how long writes pause during
+//! a restore and during a switchover.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -54,7 +55,7 @@ async fn main() -> Result<()> {
 async fn start(schema: &Path, members: usize) -> Result<(Fleet, String)> {
     let fleet = Fleet::builder().members(members).schema("app", schema).direct().start().await?;
     fleet.add_backup_stores(0).await?;
-    // The scheduled backup after each restore would run during the next measurement.
+    // Turn scheduled backups off. One would start after each restore, and run during the next measurement.
     let no_schedule = v1::UpdatePolicyRequest {
         request_id: request_id(),
         policy: Some(v1::BackupPolicy { every: Some(Default::default()), ..Default::default() }),

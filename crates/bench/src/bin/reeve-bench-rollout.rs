@@ -75,7 +75,7 @@ async fn measure_new_tenant(files: usize) -> Result<()> {
         let (ours, theirs) =
             (postgres.ask(&tenant, relations).await?, postgres.ask(&database, relations).await?);
         ensure!(ours == theirs, "the tenant has {ours} relations, and psql made {theirs}");
-        // The isolation check would report this database, and block the next tenant.
+        // Drop the database, or the isolation check would report it as unknown and block the next tenant's creation.
         postgres.ask("postgres", &format!("DROP DATABASE {database}")).await?;
     }
     let (ours, peer) = (median_seconds(tenants), median_seconds(peers));
@@ -145,12 +145,13 @@ async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// An agent connects to a database only for an operation, so this checks that the rollout opens none.
+/// Times a rollout in which every tenant is up to date. It checks that the rollout starts no operation, which means that
+/// no agent connects to a database.
 async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let agents = fake_agent::region(&fleet, REGION, count.div_ceil(TENANTS_PER_FAKE_AGENT)).await?;
-    // A fake agent reports version 1.
+    // Fake agents report schema version 1, the only version that is pushed, so every tenant is up to date.
     onboard(&fleet, 0..count, 256).await?;
     push(&fleet, dir).await?;
     let newest_operation = async || {
@@ -182,7 +183,7 @@ async fn onboard(fleet: &Fleet, numbers: Range<usize>, at_once: usize) -> Result
 }
 
 async fn push(fleet: &Fleet, dir: &Path) -> Result<Value> {
-    // Fake agents cannot run a trial.
+    // Skip the trial migration, which fake agents cannot run.
     reeve(fleet, ["schema", "push", "--no-trial", CHANNEL, &dir.to_string_lossy()]).await
 }
 

@@ -53,7 +53,7 @@ impl Chart {
         let mut svg = String::new();
         {
             let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-            // The page that shows the plot may be dark.
+            // Use a white background, because the page that shows the plot may be dark.
             root.fill(&WHITE)?;
             let area = root.margin(8, 8, 8, 20).titled(title, (FONT, 22))?;
             let area = area.titled(&self.subtitle, (FONT, 15))?;

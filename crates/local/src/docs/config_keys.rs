@@ -17,8 +17,8 @@ type Structs = HashMap<String, Vec<Field>>;
 
 /// Compares the table under `heading` in the configuration reference with the program's `Config`.
 ///
-/// `defaults` is its serialized default. `sources` are the folders below `crates/` that define its structs;
-/// if two define the same name, the first counts.
+/// `defaults` is the serialized default `Config`. `sources` are the folders below `crates/` that define the
+/// configuration structs. If two folders define a struct of the same name, the first is used.
 pub fn check_config_keys(heading: &str, defaults: &Value, sources: &[&str]) -> Result<()> {
     let mut structs = Structs::new();
     for folder in sources {
@@ -27,7 +27,7 @@ pub fn check_config_keys(heading: &str, defaults: &Value, sources: &[&str]) -> R
     }
     let rows = rows(&structs, "Config", "", "", defaults)?;
     super::check("reference/configuration.md", |page| {
-        // Emptying the table first keeps a new key together with the others of its section.
+        // Empty the table first. `with_rows` would otherwise append a new key at the end, away from its section.
         super::with_rows(&super::with_rows(page, heading, [])?, heading, rows)
     })
 }

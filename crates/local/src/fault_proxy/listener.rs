@@ -14,7 +14,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 pub(super) struct Listener {
     address: SocketAddr,
-    /// The target's port, if this listener follows it.
+    /// If set, this listener accepts connections only while something listens on this port.
     followed: Option<u16>,
     socket: Socket,
 }
@@ -67,7 +67,7 @@ impl Listener {
         };
         self.socket = match should_listen {
             true => socket.listen(BACKLOG).map_or(Socket::Refusing(None), Socket::Listening),
-            // With SO_REUSEADDR, another program could still bind the port.
+            // Turn SO_REUSEADDR off, or another program could still bind the reserved port.
             false => Socket::Refusing(socket.set_reuseaddr(false).ok().map(|()| socket)),
         };
     }
@@ -83,8 +83,9 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Whether something listens on a loopback port. It tries to bind the port, because a connection would appear in
-/// PostgreSQL's log. With SO_REUSEADDR on both sides, the bind fails only against a listener, and blocks no new one.
+/// Whether something listens on a loopback port. The check binds the port instead of connecting, because a connection
+/// would appear in PostgreSQL's log. Both this socket and the server's use SO_REUSEADDR. So the bind fails only if the
+/// server is listening, and it does not keep the server from starting.
 fn is_taken(port: u16) -> bool {
     bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
 }

@@ -108,8 +108,8 @@ impl FaultProxy {
         Ok(FaultProxy { name: name.to_owned(), address, taken, weather, branches, task: Some(task) })
     }
 
-    /// Creates a separate link for the connections from one host. All members of a group connect to a peer at the same
-    /// address, so the caller is identified by the process that owns the socket.
+    /// Creates a separate link for the connections that one simulated host makes to this proxy. All members of a group
+    /// connect to a peer at the same address, so a connection's host is found from the process that owns its socket.
     pub(crate) fn branch(&self, name: &str, host_dir: PathBuf) -> FaultProxy {
         let taken = Arc::new(AtomicU64::new(0));
         let (weather, watched) = watch::channel(FaultState { mode: ProxyMode::Pass, stranded: 0 });

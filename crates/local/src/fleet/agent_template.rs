@@ -38,7 +38,7 @@ impl AgentTemplate {
     ) -> Result<Arc<Agent>> {
         let mut config = self.config(ports, dir);
         config.external = Some(address.clone());
-        // An external group's agent rejects the keys that configure a local server.
+        // An external group's agent rejects the settings for a local server, so remove them.
         config.run_as = None;
         if let Some(toml::Value::Table(health)) = config.settings.get_mut("health") {
             health.remove("min_free_disk_mb");

@@ -24,7 +24,7 @@ impl Fleet {
     pub async fn add_backup_stores(&self, pitr_days: u32) -> Result<()> {
         let regions: BTreeSet<&str> = self.agents.iter().map(|agent| agent.region()).collect();
         for region in regions {
-            // A cluster from the last release accepts a store only once it has raised its version.
+            // Retry, because a cluster that was just upgraded accepts a store only after its cluster version is raised.
             until(&format!("a backup store in {region}"), TIMEOUT, async || {
                 self.add_backup_store(region, pitr_days).await.map(Some)
             })

@@ -104,8 +104,8 @@ impl Builder {
         self
     }
 
-    /// The number of members in each region's group: `<region>-1`, which names the group, and standbys from
-    /// `<region>-2` on. An existing fleet gains the missing members, and loses none.
+    /// The number of members in each region's group. The first is `<region>-1`, after which the group is named, and the
+    /// standbys are `<region>-2` and so on. A restarted fleet gains missing members, and never loses any.
     pub fn members(mut self, members: usize) -> Builder {
         self.members = members;
         self
@@ -196,7 +196,7 @@ impl Builder {
             self.members
         );
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
-        // Only for this build's agent: one from another release may reject the key.
+        // Lower the free disk threshold only for this build's agent. An agent of another release may not know that key.
         if Binaries::find()
             .is_ok_and(|own| own.agent.canonicalize().ok() == binaries.agent.canonicalize().ok())
         {

@@ -15,11 +15,11 @@ use crate::provider::ExternalAddress;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Fleet {
-    /// Enrolls and starts an agent for an external server, and waits until it is ready. The first one creates the
-    /// group, and a later one is a spare agent.
+    /// Enrolls and starts an agent for an external server, and waits until the agent is ready. The group's first agent
+    /// creates the group, and later ones are spares.
     ///
-    /// A fleet that continues from its folder does not start these agents by itself, because their server may not be
-    /// up yet. The same call starts them again.
+    /// When a fleet is restarted from its folder, these agents are not started, because their server may not be up yet.
+    /// Call this method again to start them.
     pub async fn add_external_agent(
         &mut self,
         name: &str,
@@ -45,7 +45,7 @@ impl Fleet {
         let agent = template.make_external(&ports, address, settings, &self.dir, &self.ledger)?;
         self.plan.open_hops_of(&ports, &mut self.hops).await?;
         if agent.credentials().is_err() || agent.has_expired() {
-            // A new cluster accepts external groups only once it has raised its version.
+            // Retry, because a new cluster accepts external groups only after its cluster version is raised.
             let token = until(&format!("a join token for {name}"), TIMEOUT / 4, async || {
                 self.agent_token(&agent).await.map(Some)
             })

@@ -17,12 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Fleet {
-    /// Enrolls and starts one more agent for a group, named `<region>-<next free number>`. It has yet to clone the
-    /// primary: see [`Fleet::wait_replicated`].
+    /// Enrolls and starts one more agent for a group, named `<region>-<next free number>`. This returns before the new
+    /// member has cloned the primary. Use [`Fleet::wait_replicated`] to wait for that.
     pub async fn add_member(&mut self, group: &str, region: &str) -> Result<Arc<Agent>> {
         let ports = self.plan.draw_member(group, region)?;
         let agent = self.agent_template.make(&ports, &self.dir, &self.ledger)?;
-        // The primary's agent may not have reported yet that it supports standbys.
+        // Retry, because the registry refuses the token until the primary's agent reports that it supports standbys.
         let token = until(&format!("a join token for {}", agent.name()), JOIN_TIMEOUT, async || {
             Ok(Some(self.agent_token(&agent).await?))
         })
@@ -67,8 +67,8 @@ impl Fleet {
         .await
     }
 
-    /// Waits until every standby of a group streams, and the primary has confirmed a quorum of all those in its
-    /// region. Returns the primary.
+    /// Waits until every standby of a group streams, and the primary has confirmed a quorum that includes all standbys
+    /// in the primary's region. Returns the primary.
     pub async fn wait_replicated(&self, group: &str) -> Result<&Agent> {
         until(&format!("all standbys of {group}"), TIMEOUT, async || {
             let status = self.replication(group).await?;
@@ -107,7 +107,7 @@ impl Fleet {
         self.wait_whole().await
     }
 
-    /// Leaves out the agents that were removed from their groups. Their ports and names stay reserved.
+    /// Drops the agents that the registry no longer lists in their groups. Their ports and names stay reserved.
     pub(super) async fn drop_removed_members(&mut self) -> Result<()> {
         let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let groups = groups.into_inner().groups;

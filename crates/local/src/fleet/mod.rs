@@ -227,7 +227,8 @@ impl Fleet {
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        // Do this at once: without its agent, a primary with standbys has less than a lease to shut down cleanly.
+        // Stop all instances now, in parallel. A primary with standbys loses its lease soon after its agent has stopped,
+        // and must finish a clean shutdown before then.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {

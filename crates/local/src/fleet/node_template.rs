@@ -16,7 +16,7 @@ use crate::system::pid_file::PidFile;
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
-    /// False for a program that may be of a release without the `[web]` settings.
+    /// False if the program may be from an older release, which does not know the `[web]` settings.
     pub(super) serves_web: bool,
     /// Environment variables: the node's id (`None` for all nodes), the key and the value.
     pub(super) env: Vec<(Option<u64>, String, String)>,
@@ -75,8 +75,8 @@ impl NodeTemplate {
         config.write(&config_path(dir, node)).map(drop)
     }
 
-    /// A node's environment; later variables override earlier ones. The web listener is configured here, and not in the
-    /// file, so that a fleet created by an earlier release gets it too.
+    /// A node's environment; later variables override earlier ones. The web listener is set through variables, because
+    /// the configuration file of a fleet that an earlier release created has no `[web]` settings.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
         let web = [
             ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),

@@ -82,7 +82,8 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Allows webhooks and sinks to use the loopback address. Release 0.1 has neither, and rejects the call.
+    /// Allows webhooks and change stream sinks to use the loopback address. Release 0.1 has neither feature and rejects
+    /// the call, which is not treated as an error.
     async fn allow_loopback(&self) -> Result<()> {
         let request = ChangeAllowedHostsRequest {
             request_id: "allow-loopback".to_owned(),

@@ -1,8 +1,10 @@
-//! Adds TLS to a PostgreSQL server on the loopback that has none, or none that a client can verify.
+//! Adds TLS in front of a PostgreSQL server on the loopback address that has no TLS, or no verifiable certificate.
 //!
-//! The connection to the server is never encrypted. A server that saw TLS would offer SCRAM with channel binding, which
-//! fails through any proxy. A client that does not ask for TLS is passed on as it is: cancel requests arrive that way,
-//! and the isolation check must see what the server itself accepts.
+//! The connection to the server is never encrypted. Over TLS the server would offer SCRAM with channel binding, which
+//! fails through any proxy.
+//!
+//! A client that does not ask for TLS is forwarded without it, for two reasons. Cancel requests arrive without TLS. And
+//! the isolation check must find out whether the server itself accepts unencrypted connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +23,7 @@ use tokio_rustls::rustls::{ServerConfig, crypto};
 
 use super::{HOST, certificate, kept_port};
 
-/// The length 8, and the codes 80877103 and 80877104.
+/// PostgreSQL's SSLRequest and GSSENCRequest messages: the length 8, then the code 80877103 or 80877104.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The delay after a failed `accept`, such as for lack of file descriptors.

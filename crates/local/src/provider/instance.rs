@@ -97,7 +97,8 @@ impl Instance {
     }
 }
 
-/// `REEVE_TEST_PG_BIN`, the agent's own variable, the newest version that is installed, or a folder in `PATH`.
+/// Finds PostgreSQL's programs. It tries `REEVE_TEST_PG_BIN`, `REEVE_AGENT_POSTGRES__BIN_DIR`, the newest installed
+/// version, and then `PATH`.
 pub(super) fn find_bin_dir() -> Result<PathBuf> {
     let variables = ["REEVE_TEST_PG_BIN", "REEVE_AGENT_POSTGRES__BIN_DIR"];
     if let Some(named) = variables.into_iter().find_map(std::env::var_os) {

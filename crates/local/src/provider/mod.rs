@@ -1,4 +1,4 @@
-//! A PostgreSQL server as a provider runs it: with a CA of its own, another customer's data, and an account for Reeve.
+//! Simulates a cloud provider's PostgreSQL server. It has its own CA, data that is not Reeve's, and an account for Reeve.
 
 mod certificate;
 mod forwarder;
@@ -42,7 +42,7 @@ const SHARED_OBJECTS: &str = "\
     UNION ALL SELECT concat_ws(' ', 'comment', objoid, md5(description)) FROM pg_shdescription \
     UNION ALL SELECT concat_ws(' ', 'parameter', parname, paracl) FROM pg_parameter_acl \
     UNION ALL SELECT 'slot ' || slot_name FROM pg_replication_slots";
-/// One line for each object in a database that initdb did not create, and for the privileges on those that it did.
+/// Lists a database's schemas, user relations, extensions and event triggers, and a hash of its functions' privileges.
 const LOCAL_OBJECTS: &str = "\
     SELECT concat_ws(' ', 'schema', nspname, nspowner::regrole, nspacl) FROM pg_namespace WHERE nspname !~ 'temp_' \
     UNION ALL SELECT concat_ws(' ', 'relation', oid::regclass, relowner::regrole, relacl) FROM pg_class \
@@ -83,7 +83,7 @@ pub struct Options {
     pub settings: Vec<String>,
     /// PostgreSQL's programs. Default: `REEVE_TEST_PG_BIN`, or else the newest version that is installed.
     pub bin_dir: Option<PathBuf>,
-    /// Keeps the server in this folder, and continues from it. Default: a temporary folder.
+    /// Keeps the server in this folder. An existing server there is restarted. Default: a temporary folder.
     pub dir: Option<PathBuf>,
 }
 
@@ -219,7 +219,8 @@ impl Provider {
         Ok(())
     }
 
-    /// Creates the account and the other customer. The password file is written last, and marks this as done.
+    /// Creates Reeve's account, and the `FOREIGN` login and database. The password file is written last, so its
+    /// existence shows that the setup is complete.
     async fn populate(&self, options: &Options) -> Result<()> {
         let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
         let superuser = if options.superuser { "SUPERUSER" } else { "" };
@@ -306,7 +307,7 @@ fn rules(options: &Options) -> String {
     let allows_plain_text = options.plain_text || options.without_tls;
     let kind = if allows_plain_text { "host" } else { "hostssl" };
     let method = if options.trust { "trust" } else { "scram-sha-256" };
-    // The socket is in the data folder, which only PostgreSQL's user and root can enter.
+    // `trust` is safe for the socket, because it is in the data folder, which only PostgreSQL's user and root can enter.
     format!(
         "local all {SUPERUSER} trust\nlocal replication {SUPERUSER} trust\n{kind} all all {HOST}/32 {method}\n"
     )

@@ -65,16 +65,16 @@ struct Build {
 }
 
 impl Build {
-    /// None unless `executable` is a test binary: only those run from `deps` in one of cargo's profile folders.
+    /// `None` unless `executable` is a test binary. Test binaries run from `deps` in one of cargo's profile folders.
     fn needed_by(executable: &Path, bin_dir: Option<&Path>) -> Option<Build> {
         let deps = executable.parent().filter(|dir| dir.ends_with("deps"))?;
         let profile_dir = deps.parent()?;
         if bin_dir.is_some() || !profile_dir.join(".cargo-lock").exists() {
             return None;
         }
-        // Selecting an example gives the programs the features of the tests, so both share one build.
+        // With an example among the targets, cargo enables the same features as for tests, and reuses the tests' build.
         let mut args = vec!["--workspace", "--bin=reeve-registry", "--bin=reeve-agent", "--example=clinic"];
-        // Cargo has just built `reeve` for its own package's tests, and others of them may be starting it right now.
+        // Do not rebuild `reeve` for the CLI's own tests. Cargo has just built it, and another test may be starting it.
         if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
             args.push("--bin=reeve");
         }
@@ -114,7 +114,8 @@ impl Build {
             .args(&self.args)
             .current_dir(&self.working_dir)
             .stdin(Stdio::null());
-        // Build scripts of dependencies watch some of these, and would run again each time the value changes.
+        // Remove the variables that describe the test's package. Some dependencies' build scripts watch them, and would
+        // run again for each package.
         for (name, _) in std::env::vars_os().filter(|(name, _)| describes_test_package(name)) {
             cargo.env_remove(name);
         }

@@ -1,6 +1,6 @@
-//! Records child processes on disk, so that the next fleet stops those that a killed owner left behind.
+//! Records a fleet's child processes on disk. If the process that owns the fleet is killed, the next fleet stops them.
 //!
-//! One file per owner, in a folder that only this user can write. A live owner's file is left alone.
+//! Each fleet has one file, in a folder that only this user can write. A file whose owner is alive is left alone.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -156,7 +156,7 @@ fn reap(folder: &Path) -> Result<()> {
                 page.end();
                 fs::remove_file(&path).ok();
             }
-            // A partial file is a write in progress or an interrupted one. The owner's last complete file is used.
+            // Skip a file that cannot be parsed. It is the temporary file of a write in progress or an interrupted one.
             None => {}
         }
     }

@@ -1,6 +1,7 @@
-//! Measures the write gap of Reeve and of Patroni after the same faults, with the same client.
+//! Measures the write gap, the longest time without an acknowledged write, of Reeve and of Patroni. Both get the same
+//! faults and the same client.
 //!
-//! Each has three PostgreSQL servers and three consensus nodes on this machine. Their trials alternate.
+//! Each system has three PostgreSQL servers and three consensus nodes on this machine. Their trials alternate.
 
 mod patroni;
 mod reeve;
@@ -74,7 +75,7 @@ const FAULTS: [(Fault, &str, f64); 4] = [
     (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
     (Fault::Switchover, "Planned switchover", 0.25),
 ];
-/// The target for a gap in the grown group, as a multiple of the gap before it grew.
+/// The target for the gap after `--grow-to` has added tenants, as a multiple of the gap before.
 const GROWN_AIM: f64 = 1.5;
 /// The target for a gap with a distant registry, as a multiple of the gap without the delay.
 const DISTANT_AIM: f64 = 2.0;
@@ -108,7 +109,7 @@ async fn main() -> Result<()> {
     if args.registry_delay_ms == 0 {
         return Ok(());
     }
-    // Only a fleet with proxies on its links can delay them.
+    // Start a second fleet, because the first has no proxies, and only a proxy can delay a link.
     let measure = async |reeve: &Reeve| compare_distant(&args, reeve).await;
     with_reeve(Fleet::builder(), args.tenants, measure).await
 }

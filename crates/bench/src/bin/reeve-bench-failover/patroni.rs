@@ -32,7 +32,7 @@ pub struct Patroni {
 
 struct Member {
     name: String,
-    /// Patroni's working folder, which contains that of its PostgreSQL.
+    /// Patroni's working folder. PostgreSQL's data folder is inside it.
     dir: PathBuf,
     port: u16,
     api: String,
@@ -236,7 +236,7 @@ impl Cluster for Patroni {
             Ok(processes(&member.dir).is_empty().then_some(()))
         })
         .await?;
-        // Remove the pid files, as their process ids would be free after a real reboot.
+        // Remove the lock files. After a real reboot, the process ids in them would not exist.
         fs::remove_file(member.dir.join("data/postmaster.pid"))?;
         fs::remove_file(member.dir.join(format!(".s.PGSQL.{}.lock", member.port)))?;
         self.start_member(member)
@@ -260,7 +260,7 @@ fn processes(dir: &Path) -> Vec<Pid> {
     inside.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
-/// Stops all of those processes with SIGSTOP, including those that are forked meanwhile.
+/// Stops all processes in a member's folder with SIGSTOP, including those that are forked meanwhile.
 fn freeze(dir: &Path) -> Vec<Pid> {
     let mut frozen = Vec::new();
     loop {

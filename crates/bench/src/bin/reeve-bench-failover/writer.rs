@@ -1,4 +1,5 @@
-//! The client of both systems. It tries every member all the time, so no discovery adds to the gap.
+//! The client that writes to both Reeve's and Patroni's servers. It keeps trying every member, so that the measured gap
+//! includes no time for discovering the new primary.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -236,7 +236,7 @@ pub async fn put(clients: &[Client], etcd: &Etcd, load: &Load) -> Tally {
     .await
 }
 
-/// The keys to write. They differ from the keys that are read, so that those keep their values.
+/// The keys to write. They are separate from the keys that are read, so that reads always return the same values.
 pub fn changed(keys: &[String]) -> Vec<String> {
     keys.iter().map(|key| format!("changed/{key}")).collect()
 }

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
     let mut fleet = registry::growing(program, "keys", NODES as u64 - 1).await?;
     let agents = fake_agent::region(&fleet, REGION, tenants.div_ceil(GROUP_MAX) + 1).await?;
-    // Onboarding each tenant would take far longer than the measurement.
+    // Create one tenant and copy it. Onboarding each tenant would take far longer than the measurement.
     scale::load(&fleet, 0, 1, &mut OnboardingTimes::default()).await?;
     scale::copy(&mut fleet, 1, tenants).await?;
     say(&format!("{tenants} tenants are loaded; timing a first rotation"));

@@ -55,7 +55,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         gaps.reads.push(reads.as_secs_f64());
     }
     let settings = Settings { connections: NODES, kills: Some(plan.kills), ..plan.settings() };
-    // The range comes from the individual trials, and the ratio from the quantiles.
+    // Each row takes its range from the ratios of the individual kills, and its ratio from the two systems' quantiles.
     let trials = Comparison::of(&gaps.ours, &gaps.peer)?;
     let row = |part| {
         let of = |gaps: &[f64]| quantile(gaps, part).context("no kill was timed");

@@ -22,7 +22,8 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
     say(&format!("trained: {} onboardings", plan.tenants));
     let channels = registry.target().await?.channels(CONNECTIONS)?;
-    // Train the baseline too: untrained code is optimized for size, and a slow baseline would inflate the ratios.
+    // Train the empty call too, which is the benchmark's baseline. Untrained code is optimized for size, and a slow
+    // baseline would make resolves look better than they are.
     report_phase("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
     for level in [Level::Bounded, Level::Linearizable] {
         let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;

@@ -23,8 +23,8 @@ const WATCHERS_PER_CONNECTION: usize = 84;
 const OPEN_LOOP_PART: f64 = 0.7;
 /// The maximum number of concurrent calls in an open-loop run.
 pub const OPEN_LOOP_IN_FLIGHT: usize = 1_024;
-/// The number of writes in all rounds. The registry keeps a million request ids for a day, and the watcher and kill
-/// measurements need the rest.
+/// The most writes in all rounds together. The registry keeps at most a million request ids, each for a day. The
+/// remaining ids are left for the watcher and leader kill measurements.
 const CHANGES_MAX: u64 = 900_000;
 
 /// The registry keeps at most 100,000 request ids per principal.
@@ -32,8 +32,8 @@ const PROFILED_CHANGES_MAX: u64 = 90_000;
 
 /// The most tenants that are created through the API. More would take hours, and exceed the request id limit.
 const ONBOARDED_MAX: usize = 200_000;
-/// The write load during snapshots is extended for each multiple of this many tenants, so that every node completes
-/// several snapshots.
+/// The write load that measures snapshots runs one period longer for every this many tenants. Larger snapshots take
+/// longer, and every node must complete several.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ impl Plan {
         self.load(in_flight, Some(self.changes_max()))
     }
 
-    /// The write limit of one measurement. Each round has one for every entry of `WRITING`, and one in an open loop.
+    /// The most writes in one measurement. A round has one measurement per entry of `WRITING`, and one in an open loop.
     pub fn changes_max(&self) -> u64 {
         CHANGES_MAX / (self.rounds * (WRITING.len() + 1)) as u64
     }

@@ -123,8 +123,10 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Measures etcd's reads, then resolves, then empty calls, so that resolves are adjacent to both baselines. Resolves
-/// and empty calls differ by less than a shared machine varies within five seconds, so they alternate in short slices.
+/// Measures etcd's reads, then resolves, then empty calls, so that resolves run next to both of their baselines.
+///
+/// A shared machine's speed varies more within five seconds than resolves differ from empty calls. So those two
+/// alternate in short slices.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [
@@ -150,8 +152,8 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
     Ok(())
 }
 
-/// Measures open-loop reads at 70% of each system's throughput. That throughput is measured immediately before: a
-/// minute later a shared machine may be a third slower, and the rate would then exceed its capacity.
+/// Measures open-loop reads at 70% of each system's throughput. The throughput is measured immediately before, because
+/// a shared machine can slow down by a third within a minute. A rate from an older measurement could overload it.
 async fn read_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,
@@ -172,8 +174,8 @@ async fn read_by_the_clock(
     book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await
 }
 
-/// Measures open-loop writes at 70% of this round's throughput. It is not measured again, because more writes would
-/// exceed the registry's request id limit.
+/// Measures open-loop writes at 70% of the throughput from earlier in this round. The throughput is not measured again,
+/// because the additional writes would exceed the registry's limit on request ids.
 async fn write_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,

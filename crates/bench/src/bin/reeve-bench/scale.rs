@@ -42,13 +42,14 @@ const SMALL_SET: usize = 1_000;
 /// The write rate with and without snapshots. It is far below the nodes' capacity.
 const WRITES_PER_SECOND: u32 = 300;
 const WRITING: usize = 256;
-/// The number of log entries between snapshots that keeps a node building them. `NEVER` disables them.
+/// Numbers of log entries between snapshots. With `OFTEN` a node builds them continuously, and with `NEVER` not at all.
 const OFTEN: u64 = 1_000;
 const NEVER: u64 = 1 << 40;
 /// The default number of log entries between snapshots.
 const USUAL: u64 = 20_000;
-/// The number of writes that lengthen the log. It is more than twice what a node keeps before a snapshot, and fewer
-/// than `USUAL`.
+/// The number of writes that lengthen the log. It is more than twice the entries that a node retains when it purges its
+/// log, so that a stopped follower falls behind the purge. It is less than `USUAL`, so that it triggers no snapshot at
+/// the default setting.
 const CHANGES: u64 = 15_000;
 /// The highest scrub rate that a node accepts.
 const SCRUB_MB_PER_S: u64 = 10_000;
@@ -214,8 +215,8 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     Ok(waited.unwrap_or_default())
 }
 
-/// The resolve rates over the first `counts[0]` and the first `counts[1]` tenants, measured in alternating slices. Each
-/// slice continues with the tenant at which the previous one of its set stopped.
+/// Measures two resolve rates in alternating slices: over the first `counts[0]` tenants, and over the first `counts[1]`.
+/// Each slice continues with the tenant at which the previous slice of the same measurement stopped.
 async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
     let claim = |number| v1::Claim { kind: claim::Kind::Domain.into(), key: domain(number) };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
@@ -322,15 +323,15 @@ async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     Ok((of("sum"), of("count")))
 }
 
-/// How long a restarted follower takes to catch up from a snapshot, after the log that it lacks was purged.
+/// How long a restarted follower takes to catch up from a snapshot, after the leader has purged the entries it lacks.
 async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     let leader = fleet.leader().await?.id();
     let away = fleet.nodes().iter().find(|node| node.id() != leader).context("one node only")?;
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
-    // The log is purged only by a snapshot that began late enough. With many tenants a snapshot takes longer than the
-    // writes, so wait for the last one.
+    // The leader purges the entries that the follower lacks only after a snapshot that includes them. With many tenants,
+    // a snapshot takes longer than the writes. So wait until no snapshot has finished for twice the usual duration.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
     until_precisely("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
@@ -367,7 +368,7 @@ async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<Str
     Ok(())
 }
 
-/// Times a start with a log after the snapshot that is nearly as long as the default settings allow.
+/// Times a start in which the nodes must replay almost as many log entries as the default settings allow.
 async fn cold_start(fleet: &Fleet, tenants: &[Tenant], count: usize) -> Result<Duration> {
     restart_all(fleet, USUAL).await?;
     change(fleet, "before", tenants, fleet.addresses()).await?;
@@ -406,8 +407,8 @@ async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     registry::restart_each(fleet).await
 }
 
-/// Like `restart_all`, but also waits for the work after a start: each node opens its archive and scrubs its files. The
-/// scrub would take minutes and disturb the measurement, so it runs at the highest rate this once.
+/// Like `restart_all`, but also waits until each node has opened its archive and scrubbed its files. At the default rate
+/// the scrub would run for minutes and disturb the measurement, so this start uses the highest rate.
 async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;

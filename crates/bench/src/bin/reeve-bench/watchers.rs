@@ -17,8 +17,8 @@ use crate::registry::{Registry, failed};
 use crate::say;
 
 const OPENING: usize = 64;
-/// The smallest latency that is reported for either system. A change that arrives before its acknowledgement counts as
-/// zero, and on one machine the order of the two depends on scheduling.
+/// The smallest latency that is reported for either system. On one machine, scheduling decides whether a change reaches
+/// a watcher before or after its acknowledgement, so smaller values are noise.
 const RESOLUTION_MS: f64 = 1.0;
 
 pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&'static str, Row)>> {

@@ -138,7 +138,7 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
         sane(&text).with_context(|| file.display().to_string())?;
     }
     ensure!(fs::read_dir(&pages)?.count() == verbs.len() + 1, "a page too many");
-    // If groff is installed, check that it has no warnings. Otherwise the check of the source above must do.
+    // If `man` and groff are installed, also render one page and check that there are no warnings.
     if Command::new("man").arg("--version").output().is_ok()
         && Command::new("groff").arg("--version").output().is_ok()
     {
@@ -170,7 +170,7 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     let mut found = Vec::new();
     let listed = match help.split_once("\nCommands:\n") {
         Some((_, listed)) => listed.to_owned(),
-        // The first page groups the nouns in columns. A unit test checks that it has them all.
+        // The top-level help lists the nouns in columns, so ask clap instead. A unit test checks that list.
         None if above.is_empty() => reeve_cli::app::command()
             .get_subcommands()
             .map(|noun| format!("  {}\n", noun.get_name()))
@@ -190,7 +190,8 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     Ok(found)
 }
 
-/// Checks that a page has only known roff requests, the standard sections, and unfilled examples if it is for a verb.
+/// Checks that a page uses only known roff requests and has the standard sections.
+/// A verb's page must also have examples, in no-fill mode (`.nf`).
 fn sane(text: &str) -> Result<()> {
     let known = ["TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP"];
     for line in text.lines().filter(|line| line.starts_with(['.', '\''])) {

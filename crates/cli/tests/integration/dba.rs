@@ -107,7 +107,8 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     .await?;
     app.expect("isolation scan hue", 0, &[])?;
 
-    // The new agent has ended its predecessor's sessions, but not this one. A new connection keeps the name.
+    // The restarted agent has ended the old agent's sessions, but not this one.
+    // After `\connect`, statements are still attributed to ann.
     input.write_all(b"SELECT 'alive';\n\\connect postgres\nSHOW work_mem;\n").await?;
     drop(input);
     ensure!(lines.next_line().await?.as_deref() == Some("alive"));
@@ -166,7 +167,7 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
     app.expect("tenant move hue --to eu-1 --switch manual", 0, &[])?;
     expect_psql(fleet.agent("eu-1")?, &select, 0, "dropped at the switch").await?;
 
-    // A monitoring tool may keep a session in every database, also in the copy.
+    // A monitoring tool may keep a session in every database, even in the move's unfinished copy on the target.
     let target = fleet.agent("eu-1")?;
     let find = format!("SELECT datname FROM pg_database WHERE datname ~ '^{id}_new_'");
     let mut find = psql(target, &["--reason", "find", "-c", &find, "--", "-At"])?;

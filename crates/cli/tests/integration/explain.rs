@@ -49,8 +49,8 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
     for folder in ["agent/src", "database/src", "host/src"] {
         agent += &source(&crates.join(folder))?;
     }
-    // A code appears as the first argument of an error's constructor or in its `code` field, as a literal or a
-    // constant.
+    // Find the codes that are passed to an error's constructor or assigned to its `code` field.
+    // A code is either a string literal or a constant.
     let given = r"(?:\b(?:retry|permanent|failed)\(|\bcode:)\s*";
     let mut codes = captures(&format!(r#"{given}"{CODE}""#), &agent)?;
     for constant in captures(&format!(r"{given}(?:\w+::)*{CODE}\b"), &agent)? {

@@ -24,7 +24,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         if !words.starts_with("man ") && !words.starts_with("cluster init ") {
             return admin.code_and_output(words);
         }
-        // These two work without a fleet.
+        // `man` and `cluster init` work without a fleet.
         let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))
             .args(words.split(' '))
             .env("REEVE_CONFIG", tokens.path().join("config.toml"))
@@ -32,7 +32,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         Ok((ran.status.code(), String::from_utf8(ran.stderr)?))
     };
 
-    // Each case has a command, the existing file at its output path, and whether it may replace its own output.
+    // Each case is a command, a file that it writes, and whether it may replace a file that it wrote earlier.
     for (command, file, replaces) in [
         ("audit export DIR/f", "f", true),
         ("debug bundle DIR/f", "f", true),
@@ -59,7 +59,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         ensure!(code != Some(0) && output.contains(&named.display().to_string()), "{command}: {output}");
         ensure!(fs::read_to_string(&path)? == FOREIGN, "{command} changed {file}");
         if replaces {
-            // An empty file, as `mktemp` makes one, holds nothing to lose.
+            // A command may also replace an empty file, such as one from `mktemp`.
             fs::write(&path, "")?;
             for attempt in ["first", "second"] {
                 let (code, output) = run(&words)?;

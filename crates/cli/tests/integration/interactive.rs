@@ -79,7 +79,7 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     ensure!(text.contains(&back), "{text}");
     fits(&text, 80)?;
 
-    // Ctrl-C also ends `isolation test`, with exit code 130 rather than a result for an unchecked tenant.
+    // Ctrl-C also ends `isolation test` with exit code 130. It must not report a result for the unchecked tenant.
     let testing = Terminal::run(80, &mut admin.command("isolation test hue"))?;
     testing.wait_for("waits for")?;
     testing.interrupt()?;

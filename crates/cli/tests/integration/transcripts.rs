@@ -117,7 +117,7 @@ impl Shell {
                 r#"("?(?i:revision|mod_revision|staleness_ms|age_s|node_id|last_seen_ms|applied_index|matched_index|matched_ms|last_heard_ms|lag_entries|lag_bytes)"?[:=] ?)(\d+|null)"#,
                 "${1}<n>",
             ),
-            // The disk is shared, so it may or may not be filling.
+            // Other processes use the same disk, so an estimate of when it will be full may or may not appear.
             (r"(?m)(ok +<size> +<size>) +<length>$", "$1  -"),
             (r#"("(?:size_bytes|free_bytes|full_in_s)": )\w+"#, "${1}<n>"),
             (r"(revision|changed at|index|term|xid age)(\s+)\d+", "$1$2<n>"),
@@ -159,7 +159,7 @@ impl Shell {
             .args(["-c", &command])
             .current_dir(self.dir.path())
             .env_clear()
-            // Without it, an instrumented program writes its coverage counters to a new file here, where they are lost.
+            // Keep this variable, or a coverage build would write its counters to the temporary folder and lose them.
             .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
             .env("PATH", format!("{}:/usr/bin:/bin", beside.display()))
             .env("HOME", &self.home)

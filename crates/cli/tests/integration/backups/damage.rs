@@ -10,7 +10,7 @@ use reeve_client::v1::backup::State;
 use super::fixture::{Hospitals, files_below};
 
 pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
-    // The backup has two parts, so the load has already begun when it reaches the damage.
+    // The backup has two parts, so the restore has already loaded rows when it reaches a damaged last part.
     app.add_scans("hue", 5).await?;
     let (own, other) = (app.back_up("hue").await?, app.back_up("vinh").await?);
     app.admit("hue", 1).await?;
@@ -79,8 +79,8 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         // Audit records name tables, and hold no values.
         let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
-        // Look for the name as UTF-8 and as an escape.
-        // A four-byte pattern would match one in 500 encrypted parts by chance.
+        // Look for the patient's name as UTF-8 and as a Unicode escape. The patterns must be this long: one of only
+        // four bytes would match one in 500 encrypted parts by chance.
         let has_name = text.contains("Nguyễn") || text.contains(r"Nguy\u");
         ensure!(!names_tables && !has_name, "{file:?} is not encrypted");
     }

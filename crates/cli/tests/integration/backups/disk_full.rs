@@ -60,7 +60,7 @@ async fn a_full_disk_fails_a_backup_or_a_restore_and_loses_nothing() -> Result<(
     store.fill(6)?;
     app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "No space left").await?;
     ensure!(app.list("hue").await?.backups == [backup]);
-    // The failed attempts have given their space back.
+    // Another backup fits, because the failed backup has deleted what it wrote.
     app.back_up("vinh").await?;
 
     // A restore stops loading when less than 50 MB are free.

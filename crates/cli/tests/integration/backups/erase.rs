@@ -1,4 +1,4 @@
-//! A tenant's logins follow it through a restore and a move, and an erasure removes the copies that those leave.
+//! A tenant's logins still work after a restore and a move. An erasure removes the databases that both leave behind.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -40,7 +40,7 @@ async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
         Ok(())
     };
     app.back_up("hue").await?;
-    // The backup has the reader's privileges, which must not reach another tenant.
+    // The backup contains grants to the reader. They must not carry over to a copy, which is another tenant.
     app.expect("restore hue --backup latest --as copy", 0, &[])?;
     app.expect("isolation scan copy", 0, &[])?;
     app.done(app.start_restore("hue", "latest").await?).await?;

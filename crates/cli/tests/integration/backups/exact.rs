@@ -19,7 +19,7 @@ const CASES: [(&str, &str, &str); 9] = [
         "dong khoi|0",
     ),
     (
-        // A constraint reads a table that is loaded later. A child inherits it.
+        // A constraint reads a table that is loaded later. A child table inherits the constraint.
         "CREATE TABLE ward (code text PRIMARY KEY); INSERT INTO ward VALUES ('icu');
          CREATE FUNCTION is_ward(c text) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT EXISTS (SELECT FROM ward WHERE code = c) $$;
          CREATE DOMAIN ward_code AS text CHECK (is_ward(VALUE));
@@ -65,7 +65,7 @@ const CASES: [(&str, &str, &str); 9] = [
         "open",
     ),
     (
-        // More than one batch, a table without columns, and a row that looks like the end of the rows.
+        // Enough rows for several batches, a table without columns, and a row that looks like COPY's end marker.
         r"CREATE TABLE note (body text); INSERT INTO note SELECT repeat('x', 5000) || n FROM generate_series(1, 1000) n;
          INSERT INTO note VALUES ('\.'); CREATE TABLE nothing (); INSERT INTO nothing DEFAULT VALUES;",
         "SELECT count(DISTINCT body), (SELECT count(*) FROM nothing) FROM note",
@@ -137,7 +137,7 @@ async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
     let output = app.expect("tenant move hue --to eu", 0, &["row hashes are the backup's"])?;
     ensure!(!output.contains("not checked"), "{output}");
     expect_results(app, "hue", &CASES).await.context("moved")?;
-    // The catalogs are as they were: new rows are generated, and a refresh runs the view's own query.
+    // After the move, new rows still get their generated column, and a refresh runs the view's original query.
     let write = "SET search_path = public; REFRESH MATERIALIZED VIEW wards; \
         WITH new AS (INSERT INTO invoice VALUES (10) RETURNING tax) SELECT tax, (TABLE wards) FROM new";
     app.expect_sql("hue", write, "1.00|2").await?;
@@ -165,7 +165,7 @@ async fn differences_are_named(app: &Channel<'_>) -> Result<()> {
 
     app.expect(&format!("{restore} --accept-differences"), 0, &["accepted differences"])?;
     app.expect_sql("dalat", count, "19").await?;
-    // The dump role may not query this view, so it was refreshed.
+    // The dump role may not query this materialized view, so the restore refreshed it instead of copying its rows.
     app.expect_sql("dalat", "SELECT count(*) FROM public.names", "2").await?;
     let refused = app.sql("dalat", "INSERT INTO public.patient VALUES ('Trần')").await;
     ensure!(refused.is_err(), "a constraint that is NOT VALID must hold for new rows");

@@ -65,7 +65,7 @@ impl<'a> Hospitals<'a> {
             channel: Channel::new(fleet, "app", &[("1_init.sql", SCHEMA)]).await?,
             files: tempfile::tempdir()?,
         };
-        // Otherwise a backup follows each restore, and changes what `latest` is.
+        // With scheduled backups on, a new backup would follow each restore and change what `latest` means.
         app.expect("backup policy --every off", 0, &[])?;
         app.onboard("vn", slugs).await?;
         for slug in slugs {
@@ -79,8 +79,8 @@ impl<'a> Hospitals<'a> {
         self.files.path().join(name).display().to_string()
     }
 
-    /// Adds patients as the tenant's services do.
-    /// After a restore or a failover, their pool needs a moment to reconnect.
+    /// Adds patients through a service's connection pool.
+    /// Retries, because the pool needs a moment to reconnect after a restore or a failover.
     pub async fn admit(&self, slug: &str, count: i32) -> Result<()> {
         let insert = r#"WITH new AS (INSERT INTO patient (name, sex) SELECT $1, 'female' FROM generate_series(1, $2) RETURNING id),
             note AS (INSERT INTO "Ghi chú; ""x""" (is_sealed) VALUES (true), (false))
@@ -111,7 +111,8 @@ impl<'a> Hospitals<'a> {
         self.expect_sql(slug, DIGEST, expected).await
     }
 
-    /// Checks how many databases are being loaded or were replaced, and that no load has left its login behind.
+    /// Checks how many databases are still being loaded, and how many a restore has replaced and kept.
+    /// Also checks that none of the temporary roles that load a dump is left.
     pub async fn expect_side_databases(&self, loading: usize, replaced: usize) -> Result<()> {
         let count = "SELECT count(*) FILTER (WHERE datname ~ '_new_'), count(*) FILTER (WHERE datname ~ '_old_'), \
             (SELECT count(*) FROM pg_roles WHERE rolname ~ '_new_') FROM pg_database";

@@ -1,4 +1,4 @@
-//! Imports dumps of every format as they are, and follows one such tenant through a move, a restore and an undelete.
+//! Imports unmodified dumps of every format, then moves, restores and undeletes one of the imported tenants.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ const CONTENTS: &str = r#"SELECT concat_ws('|', (SELECT string_agg(name, ',' ORD
     (SELECT string_agg(body, '') FROM desk."Note; 1"), lo_get(4242), length(lo_get(4000000000)),
     (SELECT last_value FROM desk.author_id_seq), (SELECT count FROM desk.census))"#;
 const EXPECTED: &str = "Jürgen,O'Brien|grün\n\\.\nDROP TABLE author;\t-- x|\\x00ff0d0a|0|2|2";
-/// sqlx sets its own session time zone, so this query reads the database's setting.
+/// Reads the time zone from the catalog, because sqlx overrides it in every session.
 const PROPERTIES: &str = "SELECT concat_ws('|', (SELECT count(*) FROM author), least('Yên', 'Đá'), \
     (SELECT count(*) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
         WHERE datname = current_database() AND 'TimeZone=Asia/Ho_Chi_Minh' = ANY (setconfig)))";
@@ -155,7 +155,8 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ("SELECT lo_truncate(lo_open(4242, 131072), 0)", FORBIDDEN),
         ("SELECT lo_unlink(4242)", FORBIDDEN),
     ];
-    // Under READ WRITE these fail the move instead; see `a_sequence_used_during_a_move_stops_it`.
+    // These statements are tried without BEGIN READ WRITE. With it they would succeed, and the move would fail:
+    // see `a_sequence_used_during_a_move_stops_it`.
     let sequence_writes = [
         "SELECT nextval('author_id_seq')",
         "SELECT setval('author_id_seq', 9)",
@@ -215,7 +216,7 @@ async fn a_sequence_used_during_a_move_stops_it(app: &Hospitals<'_>, failpoints:
     ensure!(error.is_none(), "{error:?}");
     failpoints.release()?;
     app.undone(operation, "WRITTEN_DURING_MOVE", "desk.author_id_seq").await?;
-    // The value 3 is not handed out again.
+    // The `nextval` during the move returned 3, and that value is not handed out again.
     expect(app, "live", "SELECT nextval('author_id_seq')::text", "4").await?;
     expect(app, "live", "SELECT setval('author_id_seq', 2)::text", "2").await
 }

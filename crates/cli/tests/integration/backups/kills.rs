@@ -104,7 +104,7 @@ async fn cancelled(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
     app.expect_side_databases(0, 1).await
 }
 
-/// Kills a process, calls `while_down`, and waits until the fleet is complete again.
+/// Kills a process, calls `while_down`, and waits until every process of the fleet runs again.
 async fn kill(fleet: &Fleet, victim: Victim, while_down: impl FnOnce() -> Result<()>) -> Result<()> {
     let (agent, leader) = (fleet.agent(GROUP)?, fleet.leader().await?);
     match victim {

@@ -8,9 +8,9 @@ use super::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
 
 const TABLES: usize = 2_000;
-/// Takes five times the 26,000 locks that the migration holds.
+/// Takes 130,000 locks, five times as many as the migration holds.
 const TAKE_LOCKS: &str = "SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 130000) n";
-/// Counts, over all tables, the rows that join to their parent and the rows that contain a planted name.
+/// Counts, over all tables, the rows that join to their parent and the rows that contain the name Zebulon.
 const COUNTS: &str = "SELECT sum(split_part(counts, ' ', 1)::int), sum(split_part(counts, ' ', 2)::int) \
     FROM generate_series(1, 2000) n, LATERAL (SELECT (xpath('//c/text()', query_to_xml(format( \
         'SELECT count(*) || '' '' || count(*) FILTER (WHERE t::text LIKE ''%%Zebulon%%'') AS c \
@@ -30,7 +30,7 @@ fn schema() -> String {
     (1..=TABLES).map(table).collect()
 }
 
-/// Unlike [`Channel::expect`], it waits as long as the command does by default.
+/// Like [`Channel::expect`], but leaves the command's default timeout in place.
 fn expect(app: &Channel<'_>, command: &str, code: i32, text: &str) -> Result<()> {
     let (got, output) = app.admin.code_and_output(command)?;
     println!("$ reeve {command}\n{output}");

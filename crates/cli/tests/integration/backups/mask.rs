@@ -1,4 +1,4 @@
-//! Invented patients are planted in one group, copied to another with masks, and then searched for everywhere.
+//! Copies a tenant with invented patients to another group with masking, then searches all files for the originals.
 
 use std::fs;
 use std::process::Command;
@@ -269,7 +269,7 @@ impl Clinic<'_> {
 }
 
 /// Searches every file of the fleet: the target's tables, WAL and temporary files, the registry's data, the store, and
-/// all logs. Only the source's own tables and WAL have the values.
+/// all logs. Only the source's tables and WAL may contain the unmasked values.
 async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
     let (source, target) = (fleet.postgres(GROUP)?, fleet.postgres(TARGET)?);
     target.ask("postgres", "CHECKPOINT").await?;

@@ -43,7 +43,7 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     app.expect(&format!("restore vinh --time {idle} --as vinh-copy"), 0, &[])?;
     app.expect_digest("vinh-copy", &neighbours).await?;
 
-    // No tenant commits after this time, so the WAL has no later commit of theirs to stop at.
+    // No tenant commits after the time `quiet`, so recovery finds no later tenant commit at which to stop.
     let database = app.database("hue")?;
     let unlogged = format!("SET ROLE {database}_ddl; CREATE UNLOGGED TABLE ward.draft (id serial)");
     app.as_superuser(&database, &unlogged).await?;

@@ -51,7 +51,7 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
     let database = app.database("hue")?;
     ensure!(ask(&restored, &database, PATIENTS)? == "107", "{restored}");
 
-    // A clock that stays ahead leaves no trace in the order of the commits.
+    // If the clock jumps ahead and stays there, commit times remain in order. Only the agent can notice that jump.
     let (_, before) = moment(&app).await?;
     let log = fleet.agent(GROUP)?.log().to_owned();
     let noticed = || fs::read_to_string(&log).map(|log| log.matches("clock has jumped").count());
@@ -59,7 +59,8 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
     clock.set("+7200").await?;
     until("the agent to notice", TIMEOUT, async || Ok((noticed()? > earlier).then_some(()))).await?;
     app.admit("hue", 1).await?;
-    // Restore in place. A copy needs a reload, during which libfaketime gives PostgreSQL 15 the real time.
+    // Restore in place. Restoring as a copy would reload PostgreSQL's configuration, and during a reload
+    // libfaketime gives PostgreSQL 15 the real time.
     let just_now = || (jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1)).to_string();
     app.expect(&restore("hue", &just_now()), 0, &["clock jumped", "older or newer"])?;
     app.expect_digest("hue", &before).await?;
@@ -198,7 +199,7 @@ impl Clock {
         Ok(Clock(root))
     }
 
-    /// Returns once no process can have the former offset in its cache.
+    /// Sets the offset, and waits until libfaketime's cache of the old offset has expired in every process.
     async fn set(&self, offset: &str) -> Result<()> {
         write(&self.0.path().join("clock"), offset)?;
         tokio::time::sleep(Duration::from_millis(2_500)).await;

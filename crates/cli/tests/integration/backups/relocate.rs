@@ -53,7 +53,7 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     })
     .await?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == TARGET);
-    // What remains is the other tenant's database and five roles, and the database that the move kept.
+    // The source still has the database and five roles of `local`, and the old database of `hue`, kept by the move.
     expect_left(&fleet, GROUP, "2|5").await?;
     let before = app.digest("hue").await?;
     app.expect(&format!("group drain {GROUP} --to eu"), 2, &["local", "does not allow"])?;
@@ -81,7 +81,7 @@ async fn a_move_survives_kills_and_leaves_earlier_times_restorable() -> Result<(
     app.open_window("hue").await?;
     let (time, digest) = (app.now().await?, app.digest("hue").await?);
 
-    // Writes resume although the target stays down.
+    // After the move is cancelled, writes resume even while the target is down.
     failpoints.set("load_database forward midway")?;
     let operation = start_move(&app, "hue", TARGET).await?;
     failpoints.reached().await?;

@@ -85,7 +85,7 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("vinh", &before).await?;
     is_usable_and_isolated(app, "vinh").await?;
 
-    // The backup is under the tenant's former id.
+    // The undeleted tenant has a new id, and can still restore the backup that is stored under its old id.
     app.expect("restore vinh --backup latest --confirm vinh", 0, &[])?;
     app.expect_digest("vinh", &before).await?;
     for flag in [" --dry-run", ""] {

@@ -36,7 +36,7 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     app.admit("hue", 1).await?;
     dumped_by(&app.done(app.start_backup("hue").await?).await?, "a standby")?;
 
-    // A table whose file was emptied would be dumped without an error.
+    // `pg_dump` reports no error for a table whose file was truncated, so the backup must detect that itself.
     app.sql(
         "hue",
         "CREATE TABLE cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); INSERT INTO cut VALUES (1)",
@@ -62,7 +62,7 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     app.expect("backup create hue", 8, &["table public.cut has lost pages"])?;
     app.sql("hue", "DROP TABLE cut").await?;
 
-    // A standby has no rows of an unlogged table.
+    // A standby has no rows of an unlogged table, so the primary must take this backup.
     app.sql("hue", "CREATE UNLOGGED TABLE cache AS SELECT 1").await?;
     dumped_by(&app.done(app.start_backup("hue").await?).await?, "the primary")?;
     drop(app);

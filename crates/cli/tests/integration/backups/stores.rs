@@ -56,7 +56,8 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
         (format!("{} --copy-of vn", app.file("alias")), "the same place as store vn"),
         (format!("s3://backups/vn {}", bucket_flags(app, &careless)?), "ignores conditional writes"),
         (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
-        // An agent that runs as root can write here, but PostgreSQL's user cannot enter. A non-root agent cannot write.
+        // Either kind of agent fails here. If it runs as root, it can write, but PostgreSQL's user cannot enter
+        // the folder. Otherwise the agent itself cannot write.
         (folder(app, "closed", 0o500)?.display().to_string(), "Permission denied"),
     ];
     for (store, why) in cases {
@@ -141,7 +142,8 @@ fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The flags that name the bucket. Before 2.53, pgBackRest cannot verify a certificate for an IP address.
+/// Returns the flags that name the bucket.
+/// They use `localhost`, because pgBackRest before 2.53 cannot verify a certificate for an IP address.
 fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
     let flags = super::s3::flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     Ok(format!("{flags} --ca-file {}", server.ca_file().display()))

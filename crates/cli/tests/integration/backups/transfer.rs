@@ -1,4 +1,5 @@
-//! Exports a database as a plain dump, and imports dumps and live databases with only a migration's privileges.
+//! Exports a database as an ordinary dump, and imports dumps and live databases. An import runs with no more
+//! privileges than a migration has.
 
 use std::fs;
 

@@ -86,7 +86,8 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
     let window = app.open_window("hue").await?;
     ensure!(window.ranges.len() == 1 && window.ranges[0].start_time == start, "{window:?}");
 
-    // An archive of release 0.2 may lack the history file of a primary that never reached the store.
+    // Imitate release 0.2, whose archive lacks a timeline's history file if that timeline's primary never
+    // reached the store.
     let files = files_below(&repository(&fleet)?)?;
     let history = files.iter().find(|file| file.ends_with("00000002.history"));
     fs::remove_file(history.context("the second timeline has no history file")?)?;
@@ -272,7 +273,7 @@ async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_dropped() -
     }
     let began = std::time::Instant::now();
     alert(&app, "WalArchiveStalled").await?;
-    // The backlog must have raised the alert: the agent's next marker commit would be overdue only after 50 s.
+    // An alert this early must come from the WAL backlog. The other trigger, an overdue marker commit, takes 50 s.
     ensure!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
     let status = fleet.postgres(GROUP)?.data_dir().join("pg_wal/archive_status");
     ensure!(status.join(format!("{first}.ready")).exists());
@@ -343,7 +344,7 @@ pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
     Ok((app.now().await?, app.digest("hue").await?))
 }
 
-/// Ends the current segment after a commit, and returns its name.
+/// Commits a transaction, switches to a new WAL segment, and returns the name of the finished segment.
 pub async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
     app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()").await?;
     app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)").await

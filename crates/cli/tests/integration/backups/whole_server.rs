@@ -101,7 +101,8 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(delete, 0, &["gives up late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
-    // A time after the recovery's target can still be restored, although the lost group's last report is older.
+    // A time after the recovery's target can still be restored from the lost group's archive, even though that
+    // group stopped reporting earlier.
     app.expect(&format!("restore hue --time {later} --as hue-later"), 0, &[])?;
     app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;

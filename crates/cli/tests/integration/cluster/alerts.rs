@@ -35,7 +35,8 @@ async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change()
     let fleet = Fleet::builder()
         .regions(["vn"])
         .schema("ehr", SMALL_EHR)
-        // A new leader restarts each alert's quiet period, so elections on a busy machine would delay the test.
+        // Avoid elections on a busy machine. They would delay the test, because a new leader restarts the 30 seconds
+        // that an alert needs to resolve.
         .node_settings(toml::from_str(&format!("[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"))?)
         .agent_settings(toml::from_str("[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1")?);
     let fleet = fleet.start().await?;
@@ -61,7 +62,7 @@ async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change()
     let (code, output) = admin.code_and_output("alert test")?;
     ensure!(code == Some(4) && output.contains("resolves within a minute"), "{code:?} {output}");
 
-    // After the webhook's outage, the new leader delivers the alert.
+    // Kill the leader while the webhook is down. The new leader must deliver the alert once the webhook is back.
     received.refuse(true);
     let leader = fleet.leader().await?;
     leader.kill9()?;

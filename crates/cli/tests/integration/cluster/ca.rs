@@ -75,7 +75,7 @@ impl Load {
     }
 }
 
-/// Runs `reeve ca sync` with another identity's files.
+/// Runs `reeve ca sync` as the identity whose files are in `folder`.
 fn sync(fleet: &Fleet, folder: &TempDir) -> Result<()> {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_reeve"));
     command.args("ca sync --cert client.crt --key client.key --ca root.crt --nodes".split(' '));
@@ -156,7 +156,7 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     Ok(())
 }
 
-/// An admin's certificate that is signed with the first root's key from `cluster init`.
+/// Returns admin credentials that trust `roots`, but whose certificate chains to the original root CA.
 fn stale_admin(fleet: &Fleet, folder: &std::path::Path, roots: &str) -> Result<Credentials> {
     std::os::unix::fs::symlink(fleet.dir().join("ca"), folder.join("ca"))?;
     reeve_bootstrap::renew_admin(fleet.cluster(), folder, &fleet.admin().spiffe().kind().name())?;

@@ -138,7 +138,7 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     site.travel(30 * DAY + 9 * HOUR).await?;
     site.ok("reeve whoami")?;
     site.fails("reeve whoami --context lan", "it expired at")?;
-    // The registry refuses it too, when lan's own clock says that it is still valid.
+    // The registry also refuses the expired certificate, even if the client's clock shows it as still valid.
     let behind = site.command("reeve whoami --context lan --timeout 2s")?.env("FAKETIME", "+30d").output()?;
     ensure!(!behind.status.success() && !text(&behind).contains("it expired at"), "{}", text(&behind));
 
@@ -192,7 +192,7 @@ async fn recovery_needs_the_root_key_and_enrolling_keeps_the_admins_context() ->
 #[test]
 fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // PostgreSQL's user must be able to pass through.
+    // PostgreSQL's user must be able to enter this folder.
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
     program("reeve-agent")?;
     let clock = Clock::new()?;
@@ -320,7 +320,7 @@ impl<'a> Site<'a> {
         Ok(serde_json::from_str(&self.ok(&format!("{words} -q -o json"))?)?)
     }
 
-    /// One statement as the service, over TLS that verifies PostgreSQL's certificate.
+    /// Runs one statement as the service `portal`, over TLS that verifies PostgreSQL's certificate.
     fn psql(&self, sql: &str) -> Result<String> {
         let mut command = self.command("reeve psql cho-ray --context portal -- -XAtq -c")?;
         let output = command.arg(sql).output()?;
@@ -336,7 +336,7 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// How many audit records have this action and a resource that ends like this.
+    /// Counts the audit records that have this action and whose resource ends with `resource`.
     fn audited(&self, action: &str, resource: &str) -> Result<usize> {
         let export = self.ok("reeve audit tail --shard fleet --limit 1000 -q -o jsonl")?;
         let records: Vec<Value> = export.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
@@ -357,7 +357,7 @@ impl<'a> Site<'a> {
         Ok(IdentityFiles::new(context.cert, context.key, context.ca).credentials()?)
     }
 
-    /// Replaces a person's certificate with one that is valid for 8 hours.
+    /// Replaces a person's certificate with one that is valid for 8 hours, as the last release issued them.
     fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
         let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
         let root = Authority { cert_pem: read("root.crt")?, key_pem: read("root.key")?.into() };

@@ -67,7 +67,7 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     let (restore, recover) = blocks.split_at(second.context("the guide lacks `cluster recover`")?);
     operator.carry_out(restore, &[]).await?;
     operator.came_back(&before).await?;
-    // Discard the restored cluster, and try the second method.
+    // Discard the restored cluster, and try the guide's second method, `cluster recover`.
     operator.lose_everything()?;
     operator.carry_out(recover, &[]).await?;
     operator.carry_out(&[Step::on_workstation("reeve cluster check")], &[]).await?;

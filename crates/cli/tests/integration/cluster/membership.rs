@@ -89,7 +89,7 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     ensure!(handed["from"] == leader && handed["to"] == transfer_target, "{handed}");
     ensure!(admin.json("status", 0)?["leader_id"] == transfer_target);
 
-    // Kill the third node. From then on, the quorum needs the former leader.
+    // Kill the node that is neither the former nor the new leader. The quorum then needs both of those.
     let dead = 6 - leader - transfer_target;
     let process = fleet.nodes().iter().find(|node| node.id() == dead);
     process.context("no such node")?.kill9()?;
@@ -106,7 +106,7 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     until("the killed node to count as dead", std::time::Duration::from_secs(60), async || {
         let status = admin.json("status", 0)?;
         let silent = node(&status, dead)?["last_heard_ms"].as_u64();
-        // A leader that was elected after the kill has never had an answer from it.
+        // A leader elected after the kill has never heard from the dead node, so count from the kill instead.
         let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
         Ok((silent.as_secs() > 10).then_some(()))
     })

@@ -1,4 +1,4 @@
-//! A policy holds the deletion of a production tenant for a second person, whichever node is asked.
+//! A policy makes the deletion of a production tenant wait for a second person's approval, on every node.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;

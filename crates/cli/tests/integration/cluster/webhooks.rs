@@ -29,7 +29,7 @@ struct Receiver {
 #[derive(Default)]
 struct Received {
     secrets: BTreeMap<String, String>,
-    /// The status with which a path responds to the events of a slug.
+    /// The error status to respond with, by webhook path and tenant slug.
     refusals: BTreeMap<(String, String), StatusCode>,
     accepted: Vec<(String, Value)>,
     refused: Vec<Value>,
@@ -182,7 +182,8 @@ async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
     ensure!(data("reeve.tenant.moved")["previous_group"] == "vn-1");
     ensure!(data("reeve.group.failover")["primary"] == "eu-2");
 
-    // Removing the allowed host stops deliveries, even of a replay. The replay later sends the same events again.
+    // Removing the allowed host stops all deliveries, including replays. Once the host is allowed again, the
+    // replay sends the same events as before.
     app.expect("allowed-host rm loopback", 0, &[])?;
     app.expect("webhook test all", 10, &["not an allowed host"])?;
     app.expect("webhook replay all --since 2000-01-01T00:00:00Z", 0, &["11 events"])?;
@@ -211,7 +212,8 @@ fn break_store(fleet: &Fleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
-    // A new leader waits a minute before it commits progress, so elections on a busy machine would delay the test.
+    // Avoid elections on a busy machine. They would delay the test, because a new leader waits a minute before
+    // it commits the delivery progress.
     let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
     let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
     let receiver = Receiver::start().await?;

@@ -15,7 +15,8 @@ pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<Strin
     ensure!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     let libraries = String::from_utf8(installed.stdout)?;
 
-    // Node looks for packages only above the file that imports them.
+    // Node looks for `node_modules` only in a script's folder and its parents.
+    // So copy the scripts into a folder that has a link to the installed packages.
     let folder = tempfile::tempdir()?;
     for file in [script, "harness.js", "package.json"] {
         fs::copy(root.join("tests/browser").join(file), folder.path().join(file))?;

@@ -23,7 +23,7 @@ async fn a_blocked_tenant_is_found_and_freed_in_four_clicks() -> Result<()> {
     let pool = app.pool("cho-ray").await?;
     let mut idle = pool.begin().await?;
     let blocker: i32 = sqlx::query_scalar(LOCK).fetch_one(&mut *idle).await?;
-    // The second waits behind the first.
+    // Both updates wait: the first for the idle transaction, and the second for the first.
     let mut waiters = vec![update(&pool), update(&pool)];
     wait_for_waiters(&app, 2).await?;
 
@@ -144,7 +144,7 @@ async fn clinic(fleet: &Fleet) -> Result<Channel<'_>> {
     Ok(app)
 }
 
-/// Returns how many rows it changed.
+/// Starts an update of all patients in the background. The task returns the number of changed rows.
 fn update(pool: &PgPool) -> JoinHandle<sqlx::Result<u64>> {
     let pool = pool.clone();
     tokio::spawn(async move {

@@ -70,8 +70,8 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Opens a change's page, reviews it, makes it, and waits for its operation.
-    /// The CLI must accept the command that the review shows. Returns the page that follows.
+    /// Opens the form for a change, reviews the change, confirms it, and waits for its operation.
+    /// Also checks that the CLI accepts the command that the review page shows. Returns the page shown at the end.
     pub async fn changes(
         &self,
         path: &str,

@@ -136,7 +136,8 @@ impl ExportFixture<'_> {
         Ok(text(&ran))
     }
 
-    /// A tenant's first client gets in, although PgBouncer aborts its own login to PostgreSQL, as it does at a reload.
+    /// Checks that a tenant's first client still connects when PgBouncer aborts its login to PostgreSQL midway.
+    /// PgBouncer does that on a reload.
     fn survives_an_aborted_login(&self, slug: &str) -> Result<()> {
         let postmaster = self.fleet.postgres("vn-1")?.pid().and_then(Pid::from_raw);
         let postmaster = postmaster.context("PostgreSQL is down")?;
@@ -203,8 +204,8 @@ impl ExportFixture<'_> {
         let help = text(&self.reeve("pgbouncer-ini --help").output()?);
         let retry = help.lines().find(|line| line.contains("server_login_retry ="));
         let retry = retry.context("the help sets no server_login_retry")?.trim();
-        // With one server connection, no login is in progress at the rotation's reload. PgBouncer would abort it,
-        // and refuse new clients until its next try.
+        // A pool of one connection ensures that no login to PostgreSQL is in progress when the rotation reloads
+        // PgBouncer. A reload would abort such a login, and PgBouncer would refuse new clients until it retries.
         let settings = format!(
             "[pgbouncer]\n{retry}\ndefault_pool_size = 1\n\
              listen_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = hba\nauth_hba_file = {}\n\
@@ -363,7 +364,7 @@ async fn programs_without_a_client_follow_a_rotation_without_a_failed_connection
         }
         let rotated = rotated?;
         ensure!(rotated["state"] == "done", "{rotated}");
-        // The rotation did not wait out its grace period: both file writers acknowledged the new credential.
+        // The rotation ended before its grace period, because both `--watch` processes acknowledged the new credential.
         let steps = rotated["steps"].as_array().cloned().unwrap_or_default();
         let drained = steps.iter().find(|step| step["name"] == "drain_clients");
         let proof = drained.map(|step| step["proof"].to_string()).unwrap_or_default();
@@ -378,7 +379,7 @@ async fn programs_without_a_client_follow_a_rotation_without_a_failed_connection
     for (by, way) in all() {
         ensure!(house.query_with(by, way)? == second, "{by:?}, {way}");
     }
-    // Both file writers report that they hold only the new credential.
+    // Both `--watch` processes report that they hold only the new credential.
     let held = holders(&admin, "cho-ray")?;
     let is_file = |instance: &str| instance.starts_with("file-");
     ensure!(

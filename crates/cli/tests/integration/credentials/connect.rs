@@ -257,7 +257,7 @@ fn rotation_waits_for_neither_psql_nor_a_url(home: &Home) -> Result<()> {
 }
 
 fn an_admin_is_told_how_to_get_an_identity(home: &Home) -> Result<()> {
-    // Like the context of a real cluster, this one has no `-sql` context beside it.
+    // `reeve dev` adds a `dev-sql` context with a service identity. Make a context without one, as in a real cluster.
     let path = home.0.path().join("my config&more/config.toml");
     let mut contexts = reeve_cli::context_file::Contexts::load(&path)?;
     contexts.contexts.insert("real".to_owned(), contexts.contexts["dev"].clone());

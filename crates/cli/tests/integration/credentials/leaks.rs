@@ -20,8 +20,8 @@ use crate::fixtures::leak_scan::{
     CapturedOutput, Secrets, files, is_guarded, number, unpacked, ways, written,
 };
 
-/// The most verbose log filter. `h2` stays at `debug`, which logs each frame once: at `trace` it adds a hundred lines
-/// per frame without more of its content, and the logs become too large to search.
+/// Logs everything, except that `h2` stays at `debug`. At `trace`, `h2` would log a hundred more lines per frame,
+/// none with more of the frame's content, and the logs would be too large to search.
 const LOUD: &str = "trace,h2=debug";
 
 /// Wraps the registry in a script that copies the bootstrap file to `kept` before the first node wipes it.
@@ -170,7 +170,7 @@ async fn no_secret_appears_outside_its_own_file() -> Result<()> {
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755))?;
     let dir = home.path().join("fleet");
     log_as_a_service(&home.path().join("service.log"))?;
-    // This folder allows executables, and is not searched.
+    // This folder is for the wrapper script and the copied bootstrap file. It allows executables, and is not searched.
     let aside = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let founded_on = aside.path().join("bootstrap.json");
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");

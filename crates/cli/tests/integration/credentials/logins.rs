@@ -55,7 +55,7 @@ async fn a_login_follows_a_failover_and_ends_on_a_standby() -> Result<()> {
     let standby = standby.context("no standby")?.postgres();
 
     let mut session = other.session(standby).await?;
-    // The role is still there on this standby, so only its agent can end the session.
+    // With replay paused, the standby still has the revoked role, so only the standby's agent can end the session.
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     app.expect(&format!("db-login revoke {}", other.record.id), 0, &[])?;
     is_ended(&mut session).await?;
@@ -142,7 +142,7 @@ impl Login {
     }
 }
 
-/// The first value, "ok" if there is none, or the SQLSTATE.
+/// Runs SQL. Returns the first value, "ok" if there is no row, the SQLSTATE of an error, or "closed".
 pub(crate) async fn ask(session: &mut PgConnection, sql: &str) -> String {
     match sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(session).await {
         Ok(rows) => rows.first().map_or("ok".to_owned(), |row| row.get_unchecked(0)),
@@ -187,7 +187,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
         ("SELECT last_value FROM lab.result_id_seq", "1"),
         ("SELECT twice(2)", "4"),
         ("SELECT count(*) FROM census", "1"),
-        // Row security hides one of two.
+        // Row-level security hides one of the two rows.
         (r#"SELECT count(*) FROM "Ghi chú; ""x""""#, "1"),
         ("SELECT count(*) FROM chart", "2"),
         ("SELECT * FROM checked", "t"),
@@ -221,7 +221,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
         wrong.extend((found != expected).then(|| format!("{sql}: {found}, expected {expected}")));
     }
     ensure!(wrong.is_empty(), "{wrong:#?}");
-    // The agent puts the password back.
+    // The login has just changed its own password. The agent restores the original one.
     reader.session(postgres).await?;
     ensure!(
         ask(&mut writing, "UPDATE lab.result SET id = id RETURNING session_user").await == writer.record.role

@@ -54,7 +54,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     pod.next_write().await.context("after PgBouncer was killed")?;
     pool.kill().await?;
     pod.wait_listening(false).await.context("PgBouncer outlived the pool")?;
-    // A replica that has enrolled needs its token no longer.
+    // A restarted pool has already enrolled, so it works after its enrollment token is revoked.
     app.expect("enrollment-token ls", 0, &["svc/java", "active"])?;
     app.expect(&format!("enrollment-token revoke {}", pod.token), 0, &["keep their access"])?;
     let mut pool =
@@ -92,7 +92,7 @@ impl Pod<'_> {
             .env("REEVE_IDENTITY", self.folder.path().join("identity"))
             .env("REEVE_JOIN_TOKEN", &self.token)
             .env("REEVE_POOL_PASSWORD", PASSWORD)
-            // These are meant for the application.
+            // These variables are meant for the application, and must not affect the pool.
             .envs([("PGOPTIONS", "-c search_path=app"), ("PGSSLMODE", "require")])
             .env_remove("REEVE_CONTEXT")
             .stdin(Stdio::null())
@@ -102,7 +102,8 @@ impl Pod<'_> {
         Ok(pool)
     }
 
-    /// The grace period exceeds the command's timeout, so the rotation ends in time only if the pool acknowledges it.
+    /// Rotates the password, and checks that no write fails. The rotation's grace period is longer than the command's
+    /// timeout, so the command succeeds only if the pool acknowledges the new password.
     async fn rotate(&self, app: &Channel<'_>, next_login: &str) -> Result<()> {
         let errors = self.lines("error ")?;
         app.expect("secret rotate cho-ray", 0, &[])?;

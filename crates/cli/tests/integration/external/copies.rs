@@ -83,7 +83,7 @@ async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
 
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
-    // A scheduled backup could become the latest.
+    // A scheduled backup would change what `--backup latest` means.
     app.expect("backup policy --every off", 0, &[])?;
     app.push(&[("2_view.sql", "CREATE MATERIALIZED VIEW stale AS TABLE patient;")])?;
     app.expect("tenant migrate hue --to 2", 0, &[])?;
@@ -135,7 +135,7 @@ async fn moves(superuser: bool) -> Result<()> {
     write(&app, "hue", "An").await?;
     let (login, id) = (kept_login(&app, "hue").await?, external.id("hue")?);
 
-    // Freezing the tenant ends its sessions. The move fails if the tenant is reopened while it runs.
+    // The move freezes the tenant, which ends its sessions. If CONNECT is granted again meanwhile, the move fails.
     let mut session = login.connect().await?;
     failpoints.set("load_database forward before")?;
     let moving = app.admin.command(&format!("tenant move hue --to {OWN_GROUP} --offline --timeout 120s"));

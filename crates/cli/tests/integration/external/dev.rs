@@ -226,7 +226,7 @@ fn expect(output: &str, texts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A home folder with a migration folder.
+/// A developer's home folder, which contains a folder of migrations.
 struct User {
     home: TempDir,
     path: String,
@@ -239,7 +239,7 @@ impl User {
             home: tempfile::tempdir()?,
             path: format!("{}:{}", programs.display(), std::env::var("PATH")?),
         };
-        // PostgreSQL's own user must pass through it.
+        // PostgreSQL's OS user must be able to enter the home folder.
         fs::set_permissions(user.home.path(), Permissions::from_mode(0o755))?;
         fs::create_dir_all(user.home.path().join("shop/migrations"))?;
         user.write("shop/migrations/1_init.sql", PATIENT)?;

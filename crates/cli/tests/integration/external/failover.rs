@@ -17,7 +17,8 @@ use super::life_cycle::{NO_CONNECT, expect_names, is_ended, is_refused, kept_log
 use super::{AGENT, Channel, GROUP, OWN_REGION, PATIENT, REGION, TIMEOUT};
 use crate::backups::fixture::Failpoints;
 
-/// As with a DNS name, open connections stay with the server that they reached.
+/// A TCP proxy that stands in for a DNS name. After `point_to`, new connections go to the new server, and open
+/// connections stay with the old one.
 struct Name {
     port: u16,
     target: Arc<AtomicU16>,
@@ -214,7 +215,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent
     provider.postgres().thaw();
     resumed?;
 
-    // Without the registry, the agent still undoes a grant by hand.
+    // Even while the registry is down, the agent revokes a manual GRANT to a suspended tenant.
     let id = suspended.get_database().context("no database")?;
     fleet.node(1)?.stop().await?;
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
@@ -257,7 +258,7 @@ async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
     })
     .await?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
-    // PostgreSQL 15's pg_dump refuses this server.
+    // The backup works only if the agent has switched tools: PostgreSQL 15's pg_dump refuses this server.
     app.expect("backup create hue", 0, &[])?;
     ensure!(agent.pid() == pid);
     drop(app);

@@ -14,7 +14,8 @@ const FOUND: i32 = 10;
 /// An id that looks like a tenant of another cluster.
 const STRANGER: &str = "t_0123456789ab";
 
-/// Objects of the provider and its other customers, as (database, statement). An own group would report them all.
+/// Statements that create objects of the provider and its other customers, as (database, statement).
+/// On a server that Reeve runs itself, the isolation check would report all of these objects.
 const FOREIGN: [(&str, &str); 8] = [
     (
         "postgres",
@@ -38,8 +39,8 @@ const FOREIGN: [(&str, &str); 8] = [
     ("postgres", "ALTER DATABASE template0 ALLOW_CONNECTIONS false"),
 ];
 
-/// Each has a database, a statement, the finding, and the SQL that undoes it.
-/// The last is empty if the agent repairs it.
+/// Each violation is a database, a statement, the expected finding, and the SQL that undoes the statement.
+/// The undo SQL is empty if the agent repairs the violation itself.
 const VIOLATIONS: [[&str; 4]; 13] = [
     ["postgres", "GRANT CONNECT ON DATABASE {b} TO billing", "F1 database {b}: CONNECT to billing", ""],
     [
@@ -150,7 +151,8 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     is_refused(&login, NO_CONNECT).await?;
     let closed = ["not checked: escapes", "refused (42501): another tenant's database"];
     app.expect("isolation scan vinh -o json", 0, &closed)?;
-    // Use one transaction per database. Otherwise a repair could remove a violation before any round has reported it.
+    // Use one transaction per database. Otherwise the agent's repair of one violation could also remove a later
+    // one before any check has reported it.
     for database in ["postgres", "{a}", "{b}"] {
         let here = VIOLATIONS.iter().filter(|one| one[0] == database);
         let script = here.map(|one| one[1]).collect::<Vec<_>>().join("; ");
@@ -190,9 +192,10 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     external.fleet.shutdown().await
 }
 
-/// A deleted tenant's role comes back, and a foreign database and role take two of its other names.
+/// Deletes a tenant, then creates a database and two roles with names like the tenant's.
+/// The agent must drop only the role that is granted to this cluster's marker role.
 async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_>, id: &str) -> Result<()> {
-    // The backup has the objects that came from template0, and a load refuses those.
+    // Skip the restore drill. The backup contains the provider's objects from template0, which a restore refuses.
     app.expect("tenant delete vinh --confirm vinh --no-drill", 0, &[])?;
     let sql = async |statement: String| external.provider.sql("postgres", &statement).await;
     let mark = sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'".to_owned()).await?;
@@ -258,7 +261,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     })
     .await?;
 
-    // A password that is changed on the running server is noticed, and left to the operator.
+    // If a password is changed while the server runs, the agent reports that, but does not reset the password.
     app.expect("tenant suspend vinh", 0, &[])?;
     for slug in ["hue", "vinh", "kon-tum"] {
         until_ready(slug, "good").await?;

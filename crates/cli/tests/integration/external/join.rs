@@ -303,7 +303,7 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
     site.provider.stop_replica().await?;
     site.expect(site.agent("one")?.arg("check"), 0, &["warning: clients get no reader endpoint"])?;
 
-    // A CA file that drivers cannot read as it is.
+    // Add a byte-order mark to the CA file. Drivers cannot read such a file, but the agent must accept it.
     let ca_file = site.path("one/server-ca.crt");
     fs::write(&ca_file, format!("\u{feff}{}", fs::read_to_string(&ca_file)?))?;
     site.expect(site.agent("one")?.arg("check"), 0, &["accepts the account"])?;

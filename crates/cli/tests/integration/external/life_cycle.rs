@@ -13,7 +13,7 @@ use crate::migrations::fixture::pool;
 
 pub(super) const NO_CONNECT: &str = "42501";
 
-/// The login of a service that keeps its password, and no longer asks the registry.
+/// Returns a tenant's current connection options, as held by a service that never asks the registry again.
 pub(super) async fn kept_login(app: &Channel<'_>, slug: &str) -> Result<PgConnectOptions> {
     Ok((*app.pool(slug).await?.connect_options()).clone())
 }
@@ -34,7 +34,7 @@ pub(super) async fn is_ended(session: &mut PgConnection) -> Result<()> {
     .await
 }
 
-/// Adds a row as the tenant's service, once that works.
+/// Inserts a row as the tenant's service, and retries until that succeeds.
 pub(super) async fn write(app: &Channel<'_>, slug: &str, name: &str) -> Result<()> {
     until("a write", TIMEOUT, async || {
         let insert = sqlx::query("INSERT INTO patient (name) VALUES ($1)").bind(name);
@@ -120,7 +120,8 @@ async fn migrates(external: &External, app: &Channel<'_>) -> Result<()> {
     let (code, output) = app.admin.code_and_output("schema drift app")?;
     ensure!(code != Some(0) && output.contains("by_hand"), "{output}");
 
-    // libpq refuses an offer of channel binding on the relay's connection, which has no TLS.
+    // The tool reaches PostgreSQL through the agent's local relay, which has no TLS. The relay must not pass on the
+    // server's offer of channel binding, because libpq refuses that offer without TLS.
     let mut exec = app.admin.command("rollout exec code --timeout 120s --name 1.0");
     let ran = exec.args(["--", "psql", "-Xc", "CREATE TABLE made_by_a_tool (id int)"]).output()?;
     ensure!(ran.status.success(), "{ran:?}");

@@ -29,7 +29,7 @@ pub const REGION: &str = "vn";
 /// The agent that acts at first, and the spare agent.
 pub const AGENT: &str = "ext-1";
 pub const SPARE: &str = "ext-2";
-/// The own group, which is the only group of its region.
+/// A group whose PostgreSQL Reeve runs itself. It is the only group of its region.
 pub const OWN_GROUP: &str = "eu-1";
 pub const OWN_REGION: &str = "eu";
 
@@ -93,7 +93,7 @@ impl External {
     }
 
     /// Pushes the channel `app` with the table [`PATIENT`], and onboards these tenants on the external group.
-    /// The channel's `sql` reaches only own groups; use [`External::sql`].
+    /// [`Channel::sql`] does not work on an external group; use [`External::sql`].
     pub async fn app(&self, slugs: &[&str]) -> Result<Channel<'_>> {
         let app = Channel::new(&self.fleet, "app", &[("1_init.sql", PATIENT)]).await?;
         app.onboard(REGION, slugs).await?;
@@ -111,8 +111,8 @@ impl External {
         self.provider.sql(&self.id(slug)?, sql).await
     }
 
-    /// Checks that each object that the server had at the start is unchanged, and that nothing was added to its
-    /// databases.
+    /// Checks that the objects that the server had at the start are unchanged, and that nothing was added inside the
+    /// databases that it had then.
     pub async fn expect_foreign_unchanged(&self) -> Result<()> {
         let now = self.provider.objects().await?;
         let changed: Vec<_> = self.before.difference(&now).collect();

@@ -36,7 +36,8 @@ impl External {
         self.provider.sql("postgres", "SELECT pg_reload_conf()").await.map(drop)
     }
 
-    /// Onboards a tenant, and causes an outage just before one of its steps. `repair` runs once that step has begun.
+    /// Onboards a tenant, and pauses it before the `migrate` step to run `cause`, which starts an outage.
+    /// Then lets the step go on, runs `repair`, and checks that the onboarding succeeds.
     async fn onboards_through(
         &self,
         failpoints: &Failpoints,
@@ -69,7 +70,7 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
         external.has_problem("read-only").await?;
         app.expect("tenant suspend hue", 0, &["PostgreSQL accepts its logins", "read-only"])?;
         app.expect("tenant resume hue", 0, &[])?;
-        // Longer than all attempts of a step would take.
+        // Stay read-only for longer than a step's retries would last. The step must wait, and not fail.
         tokio::time::sleep(Duration::from_secs(40)).await;
         external.set_read_only("off").await
     };
@@ -144,7 +145,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     .await?;
     expect_names(&app, "hue", "An").await?;
 
-    // Without its marker roles, this server looks like an empty one at the same address.
+    // The agent recognizes its server by marker roles. Renaming them imitates an empty server at the same address.
     let mark = provider.sql("postgres", "SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'").await?;
     let (owner, canary) = (mark.replace("mark", "owner"), mark.replace("mark", "canary"));
     let rename = async |from: &str, to: &str| {

@@ -102,7 +102,7 @@ fn reports(app: &Channel<'_>) -> Result<()> {
         let check = checks.iter().find(|check| check["name"] == name).context(name)?;
         let evidence = check["evidence"].as_str().unwrap_or_default();
         ensure!(check["result"] != "passed" && evidence.contains("provider"), "{check}");
-        // The provider's own databases may be a finding.
+        // The isolation check may fail, because tenants can connect to the provider's own databases.
         ensure!(check["result"] != "failed" || name == "isolation", "{check}");
     }
     let first = &report["tenants"][0]["locations"][0];

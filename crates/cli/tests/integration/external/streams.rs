@@ -51,7 +51,7 @@ const WHILE_PAUSED: [&str; 6] = [
     "ALTER TABLE ward ADD floor int; UPDATE ward SET floor = 1",
     "DROP TABLE log_0",
 ];
-/// Afterwards the table has the same names in the same order, and the secrets are in `city`.
+/// Leaves `person` with the same column names in the same order, but with the secret values in the column `city`.
 const SWAP: &str = "ALTER TABLE person DROP city; ALTER TABLE person RENAME secret TO city; \
     ALTER TABLE person ADD secret text; INSERT INTO person VALUES (3, 'classified-3')";
 const RULES: &str =
@@ -92,7 +92,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
         (migrated, writer.join().unwrap())
     });
     migrated.and(written)?;
-    // A tenant's login can write a marker, but the stream ignores it.
+    // A tenant's login can forge one of Reeve's logical decoding messages, but the stream ignores the forgery.
     let as_application = "SELECT add_day(1); UPDATE bill SET id = 3; \
         SELECT pg_logical_emit_message(true, 'reeve_cdc', 'visit'::regclass::oid::text)";
     sqlx::raw_sql(as_application).execute(&pool).await?;
@@ -119,7 +119,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     sqlx::raw_sql("INSERT INTO person VALUES (2, 'Vinh', 'classified-2')").execute(&pool).await?;
     let has_two = async || Ok((masked.replica(&id).rows("public.person").len() == 2).then_some(()));
     until("the masked rows", TIMEOUT, has_two).await?;
-    // Both streams lag, so their agent sees the tables only as they are after all of these changes.
+    // Pause both streams, so that the agent decodes the changes below only after the catalog reflects all of them.
     for stream in [&stream, &masked_stream] {
         app.expect(&format!("cdc pause {stream}"), 0, &[])?;
     }

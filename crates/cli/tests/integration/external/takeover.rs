@@ -26,7 +26,7 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     let (moving, suspended) = (kept_login(&app, "hue").await?, kept_login(&app, "vinh").await?);
     app.expect("tenant suspend vinh", 0, &[])?;
 
-    // The spare has no journal, and must keep both tenants closed.
+    // The spare lacks the killed agent's journal, yet must still refuse logins to the moving and the suspended tenant.
     failpoints.set("load_database forward before")?;
     app.expect(&format!("tenant move hue --to {OWN_GROUP} --offline --no-wait"), 0, &[])?;
     failpoints.reached().await?;
@@ -42,7 +42,8 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     app.expect("secret rotate vinh", 0, &[])?;
     write(&app, "vinh", "Binh").await?;
 
-    // The frozen agent is about to create roles. It wakes up after the tenant has been created and deleted.
+    // Freeze the acting agent just before it creates a tenant's roles. It resumes only after the other agent has
+    // created and deleted that tenant, and must not create the roles again.
     fleet.agent(AGENT)?.start()?;
     failpoints.set("create_roles forward before")?;
     let order = tenants::order("late", "late.example", REGION, "app");

@@ -45,7 +45,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     ensure!(pseudonym.is_string() && pseudonym != "An", "{visits:?}");
     ensure!(sink.received().last_request.0["authorization"] == format!("Bearer {TOKEN}"));
 
-    // A refused edit changes nothing, not even its parts that need no check, such as the secret.
+    // A refused edit changes nothing. It does not even rotate the secret, although that part could not fail.
     app.expect("cdc set hue --add-tables invoice", 2, &["masked stream"])?;
     app.expect("cdc set hue --remove-tables visit", 2, &["no table would be left"])?;
     let set = format!("cdc set hue --add-tables invoice --mask {}", rules("")?);
@@ -60,7 +60,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     ensure!(found.rows("public.invoice")[0]["patient"] == pseudonym);
     ensure!(snapshot_rows(&found, "visit") == 1, "an unchanged table was sent again");
 
-    // A paused stream's agent checks an edit too.
+    // The agent validates an edit even while the stream is paused.
     app.expect("cdc pause hue", 0, &[])?;
     app.expect(&format!("cdc edit hue --mask {}", rules("note = \"keep\"")?), 0, &["paused"])?;
     app.expect("cdc resume hue", 0, &[])?;
@@ -172,7 +172,7 @@ fn snapshot_rows(replica: &Replica, table: &str) -> usize {
     events.filter(|event| event["op"] == "r" && event["source"]["table"] == table).count()
 }
 
-/// Writes rows until the sink gets a request with exactly these secrets' signatures.
+/// Writes rows until the sink gets a request that is signed with exactly these secrets.
 async fn is_signed_with(app: &Channel<'_>, sink: &Consumer, secrets: &[&str]) -> Result<()> {
     until("the signatures", TIMEOUT, async || {
         app.sql("hue", "INSERT INTO visit SELECT max(id) + 1 FROM visit").await?;

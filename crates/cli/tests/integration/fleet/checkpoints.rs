@@ -41,7 +41,7 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     })
     .await?;
 
-    // An outage, and a new leader after it.
+    // Make the store unavailable, then restart the registry once the store is back.
     let (marker, away) = (store.join("audit/marker"), store.join("marker"));
     fs::rename(&marker, &away)?;
     app.expect("audit checkpoint", 1, &["was not written", "mount the same folder"])?;
@@ -128,7 +128,8 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let verify = format!("audit verify {bucket} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;
 
-    // A change during a checkpoint causes a second one. A third in a row would sign only the checkpoints' own records.
+    // A change during a checkpoint causes a second checkpoint. There must never be three in a row, because the third
+    // would cover nothing but the audit record of the second.
     tokio::time::sleep(std::time::Duration::from_secs(4)).await;
     let tail = app.admin.json("audit tail --limit 1000", 0)?;
     let records = tail["records"].as_array().context("no records")?;
@@ -136,7 +137,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     ensure!(records.iter().any(is_checkpoint), "{tail}");
     ensure!(!records.windows(3).any(|three| three.iter().all(is_checkpoint)), "{tail}");
 
-    // A day later, the first change triggers a checkpoint and the expiry.
+    // Move the clock a day ahead. The next checkpoint then also removes the expired records.
     let later = [
         ("LD_PRELOAD", libfaketime()?.display().to_string()),
         ("FAKETIME", "+25h".to_owned()),

@@ -45,7 +45,7 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(show(fleet, "work_mem").await? == "8MB" && show(fleet, "shared_buffers").await? == "64MB");
     expect(admin, &set("work_mem=lots"), 8, "invalid value for parameter \"work_mem\": \"lots\"")?;
     ensure!(show(fleet, "work_mem").await? == "8MB");
-    // The advice is left out once a restart is requested.
+    // Only a dry run advises a restart. A real restart request leaves that advice out.
     expect(admin, "group restart vn-1 --dry-run", 0, "To apply what is pending")?;
     // An earlier rejection does not fail later commands.
     expect(admin, "group restart vn-1 --reason memory", 0, "restarted vn-1")?;
@@ -97,7 +97,7 @@ async fn locales(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The fake agents report the same facts as those of the last release.
+/// Checks the commands against agents that are too old. The fake agents report what the last release's agents do.
 async fn old_agents(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let _agents = fake_agent::region(fleet, "eu", 1).await?;
     for (command, code) in [

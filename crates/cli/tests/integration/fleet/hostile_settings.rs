@@ -7,8 +7,8 @@ use reeve_local::{Fleet, until};
 use super::cdc::Sink;
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT};
 
-/// Lists each session setting with the most disruptive value in its range. A group has at most 100
-/// settings, so those that only tune the planner's costs or VACUUM are left out.
+/// Lists each session setting with the most disruptive value in its range. It leaves out settings that only tune
+/// the planner's costs or VACUUM, because a group can have at most 100 settings.
 const HOSTILE: &str = "SELECT lower(name), CASE \
         WHEN name = 'client_min_messages' THEN 'debug5' \
         WHEN vartype = 'bool' THEN (NOT setting::bool)::text \
@@ -28,7 +28,7 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     app.expect(&format!("cdc create hue --to {} --tables patient", sink.url), 0, &[])?;
     sink.receives("female", 1).await?;
 
-    // The test's own sessions have no protection, so it opens none until the settings are gone.
+    // The hostile settings would break the test's own SQL sessions, so it opens none while they are in effect.
     let (digest, all) = (app.digest("hue").await?, app.as_superuser("postgres", HOSTILE).await?);
     let all = all.lines().filter_map(|line| line.split_once('|'));
     let allowed = all.filter(|(name, value)| protection(name, value).is_none());
@@ -62,7 +62,7 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     }
     sink.receives("female", snapshots + 1).await?;
 
-    // pg_rewind: the primary has WAL that its standbys never get.
+    // This part exercises pg_rewind: the cut-off primary writes WAL that its standbys never get.
     let old = fleet.wait_replicated(GROUP).await?;
     fleet.cut_from_peers(old.name())?;
     until("a successor", TIMEOUT, async || {

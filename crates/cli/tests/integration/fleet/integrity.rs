@@ -25,7 +25,8 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     app.eventually("tenant status hue", |status| condition(status)["grade"] == "good").await?;
     let (digest, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
 
-    // A query detects the damage. The rebuilt index is not in PostgreSQL's buffers, so it is read from disk.
+    // First, a query detects the damage. Rebuild the index beforehand: a new index is not in PostgreSQL's buffers,
+    // so the query reads the damaged page from disk.
     app.sql("hue", "REINDEX INDEX patient_pkey").await?;
     damage(&app, agent, "patient_pkey", 1).await?;
     let query = "SET enable_seqscan = off; SELECT name FROM patient WHERE id = 7";
@@ -37,7 +38,7 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     app.back_up("hue").await?;
     app.expect(&format!("backup rm hue {} --confirm hue", backup.id), 4, &["last healthy copy"])?;
 
-    // A crash resets PostgreSQL's counter, and the agent loses its results.
+    // The damage stays on record after a crash resets PostgreSQL's counter and the agent loses its results.
     fleet.lose_host(GROUP)?;
     fs::remove_file(agent.dir().join("agent/integrity.json"))?;
     fleet.restore_host(GROUP)?;
@@ -127,7 +128,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     let (first, second) = (primary.name(), standby.name());
     let switchover = "reeve group switchover GROUP --to STANDBY --confirm GROUP";
 
-    // Only the schedule finds this: nothing reads the standby.
+    // No query reads from the standby, so only the scheduled check can find this damage.
     damage(&app, standby, "patient", 0).await?;
     wait_for_alert(&app, &id).await?;
     wait_for(&app, second, "table public.patient").await?;
@@ -186,7 +187,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     fleet.shutdown().await
 }
 
-/// A standby that has lost its WAL is cloned only once its primary is repaired.
+/// A standby needs WAL that its damaged primary has removed. It must not be cloned until the primary is repaired.
 async fn a_stranded_standby_keeps_its_data(
     app: &Hospitals<'_>,
     primary: &Agent,

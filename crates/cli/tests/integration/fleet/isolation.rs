@@ -63,7 +63,8 @@ async fn break_every_wall(
     [a, b]: [&str; 2],
 ) -> Result<(BTreeMap<Rule, String>, PgConnection)> {
     let named = |text: &str| text.replace("{a}", a).replace("{b}", b);
-    // Use the first seed of each rule. For `Rule::Grant`, use one that lets another tenant connect.
+    // `SEEDS` lists sample violations. Use the first for each rule, but for `Rule::Grant` one that lets another
+    // tenant connect.
     let seeds = SEEDS.iter().rev();
     let seeds = seeds.filter(|seed| seed.rule != Rule::Grant || seed.grants_access());
     let seeds: BTreeMap<Rule, &Seed> = seeds.map(|seed| (seed.rule, seed)).collect();
@@ -103,7 +104,8 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
     let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
-    // An agent runs a round when it starts. Wait out the probe that follows, which would report violations at once.
+    // Restart the agent, which then runs a round of checks and a probe. Wait until the probe is over too, because it
+    // would report the violations at once.
     let agent = fleet.agent("vn-1")?;
     let began = Instant::now();
     agent.kill9()?;

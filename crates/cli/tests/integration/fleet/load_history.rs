@@ -78,7 +78,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
     let id = app.sql("busy", "SELECT current_database()::text").await?;
     wait_for_a_lock(&app).await?;
 
-    // Only this agent has the peak. Each save replaces the current interval's file.
+    // Only this agent has recorded the peak. Wait until it has saved its samples to disk.
     let former = fleet.agent("vn-1")?;
     let measured = std::time::SystemTime::now();
     until("a save", SETTLE, async || {
@@ -163,7 +163,7 @@ fn marks(history: &Value) -> Vec<&str> {
     marks.filter_map(|mark| mark["description"].as_str()).collect()
 }
 
-/// The agent's files of samples that name this tenant.
+/// The agent's load history files that contain this tenant's id.
 fn files_with(agent: &Path, tenant: &str) -> Result<Vec<std::path::PathBuf>> {
     let mut found = Vec::new();
     for file in files(&agent.join("agent/history"))? {

@@ -32,7 +32,7 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
     app.expect("maintain vacuum --label tier=none", 2, &["no active or suspended tenant"])?;
     app.expect("maintain vacuum hue --full", 2, &["--confirm full"])?;
 
-    // PostgreSQL skips a table of another owner with a warning.
+    // VACUUM skips a table that another role owns, with only a warning. The run must count that as a failure.
     app.sql("vinh", "ALTER TABLE patient OWNER TO ctl_owner").await?;
     let run = app.admin.json("maintain vacuum --all --table Patient --analyze", 9)?;
     let failed = &run["tenants"][0];
@@ -104,7 +104,7 @@ async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     person.sees(&format!("/maintenance/{retried}"), 200, &["vinh done vacuumed 1 of 1 tables"]).await?;
     person.sees("/tenants/hue", 200, &["intact on vn-1"]).await?;
 
-    // The lock keeps the run open.
+    // The lock keeps the run from finishing, so that it can be cancelled.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("LOCK TABLE patient").execute(&mut *blocker).await?;
     let fields = [("kind", "analyze"), ("table", "patient")];
@@ -183,7 +183,8 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
-    // A blocking transaction fails only its own table. The next reindex drops the index copy that was left behind.
+    // An open transaction makes only the table that it locks fail. A failed reindex leaves an invalid index copy,
+    // which the next reindex drops.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("INSERT INTO scan VALUES (2)").execute(&mut *blocker).await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
@@ -206,7 +207,7 @@ async fn pid_of(session: &mut PgConnection) -> Result<i32> {
     Ok(sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(session).await?)
 }
 
-/// Starts a run, and returns the command that shows it once it waits for the session `blocker`.
+/// Starts a run, and waits until it is blocked by the session `blocker`. Returns the run's `maintain status` command.
 async fn blocked_run(app: &Channel<'_>, command: &str, blocker: &mut PgConnection) -> Result<String> {
     let waiting = format!("waiting for process {} (idle in transaction", pid_of(blocker).await?);
     let run = app.admin.json(&format!("maintain {command} --no-wait"), 0)?;
@@ -222,7 +223,8 @@ async fn maintain_lets_other_operations_pass_while_a_transaction_blocks_its_clea
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let (read, reindex) = ("SELECT count(*) FROM patient", "reindex hue --table patient");
 
-    // The backup interrupts the reindex, and ends while the transaction is open. The resumed run drops the copy.
+    // The backup interrupts the reindex, and finishes while the transaction is still open.
+    // When the run resumes, it drops the leftover index copy.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query(read).execute(&mut *blocker).await?;
     let status = blocked_run(&app, reindex, &mut blocker).await?;
@@ -286,7 +288,7 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     app.expect("maintain reindex hue --table booking", 9, &needs_full)?;
     app.expect("maintain reindex hue --table booking --full --confirm full", 0, &["rebuilt 1 of 1"])?;
 
-    // The run waits at `queue` while the next table is dropped.
+    // Drop the table `scratch` while the run is blocked on `queue`, the table before it.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("LOCK TABLE queue").execute(&mut *blocker).await?;
     let status = blocked_run(&app, "vacuum hue", &mut blocker).await?;

@@ -77,7 +77,8 @@ async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<(
     until(&format!("a write to {slug}"), TIMEOUT, async || write(service, slug).await.map(Some)).await
 }
 
-/// Waits until the service and the agents of vn-1 have two-week certificates, which have a week left at renewal.
+/// Waits until the service and the agents of vn-1 have two-week certificates. Those are renewed at half their
+/// lifetime, so they always cover a week offline.
 async fn wait_for_long_certificates(fleet: &Fleet, service: &Service) -> Result<()> {
     until("the longer certificates", TIMEOUT, async || {
         let mut ends = vec![service.files().credentials()?.not_after()];
@@ -111,7 +112,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     app.expect("group offline vn-1 --for 7d --service ward --service lab", 0, &["with lab, ward"])?;
     ward.wait_saved("vinh.", true).await?;
     ensure!(fs::metadata(ward.cache())?.permissions().mode() & 0o077 == 0);
-    // A rotation ends only when the files have the next password, and a suspended tenant is taken out.
+    // A rotation ends only once the offline caches have the new password. A suspended tenant is removed from them.
     app.expect("tenant suspend vinh --reason unpaid", 0, &[])?;
     app.expect("secret rotate hue", 0, &[])?;
     for service in [&ward, &lab] {
@@ -191,7 +192,8 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
         fleet.cut_from_registry(agent.name());
     }
     app.expect("secret rotate hue --no-wait", 0, &[])?;
-    // eu-1 is not an offline site, so its certificates expire. Meanwhile vn-1's standby renews its primary's lease.
+    // Keep writing until the certificate of eu-1 has expired; that group is not an offline site. Without the
+    // registry, the primary of vn-1 stays writable because its standby renews its lease.
     while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
         write(&first, "hue").await.context("cut off")?;
         tokio::time::sleep(Duration::from_secs(1)).await;

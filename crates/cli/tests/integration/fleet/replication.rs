@@ -52,7 +52,7 @@ async fn operators_manage_standbys_and_psql_follows_the_primary() -> Result<()> 
     fleet.shutdown().await
 }
 
-/// Repeats a command that changes nothing: on a loaded machine a standby may stall for a moment.
+/// Repeats a read-only command until its output matches, because on a busy machine a standby may stall for a moment.
 async fn eventually(admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<()> {
     until(command, TIMEOUT, async || expect(admin, command, 0, texts).map(Some)).await
 }

@@ -37,7 +37,7 @@ fn id_of(app: &Channel<'_>, slug: &str) -> Result<String> {
     Ok(tenant["id"].as_str().context("no id")?.to_owned())
 }
 
-/// A store's objects with PostgreSQL's records that contain this text.
+/// Returns the files of PostgreSQL audit records in a store that contain this text.
 fn objects_with(store: &Path, text: &str) -> Result<Vec<PathBuf>> {
     let mut files = files_below(store)?;
     files.retain(|file| {
@@ -61,7 +61,7 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     arrives(&eu, "sent_abroad").await?;
     app.expect("audit set --regional-store us", 2, &["no store us"])?;
 
-    // The first records do not go to a folder that lacks the store's backups.
+    // A store's folder without its backups looks unmounted, so the leader must not start writing audit records there.
     app.expect("backup create early", 0, &[])?;
     let (backups, unmounted) = (vn.join("tenants"), fleet.dir().join("unmounted"));
     fs::rename(&backups, &unmounted)?;
@@ -81,13 +81,14 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
-    // Drop it, or the move would recreate it in the other region. An earlier drop might get its name redacted.
+    // Drop the table, or the move would create it again and log its name in the other region. Drop it only now,
+    // because the name of a table that no longer exists may be redacted from its audit record.
     app.sql("roams", "DROP TABLE before_move").await?;
     app.expect("compliance report early", 10, &["residency failed audit store eu"])?;
     app.expect("compliance report hue", 10, &["residency passed", "every registry node"])?;
     app.expect("tenant move roams --to eu", 0, &[])?;
 
-    // While the region's store is not mounted, its records wait, and the other region's go on.
+    // While the store of `vn` is unmounted, that region's records wait, but those of `eu` are still stored.
     let (marker, away) = (vn.join("audit/marker"), vn.join("marker"));
     fs::rename(&marker, &away)?;
     app.sql("hue", "CREATE TABLE must_wait ()").await?;

@@ -68,7 +68,7 @@ async fn a_folder_is_pushed_extended_and_shown() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// SQL comments of this size that gzip can hardly shrink.
+/// Returns `size` bytes of SQL, mostly a random comment that gzip can hardly shrink.
 fn noise(size: usize) -> Vec<u8> {
     let mut bytes = b"SELECT 1;\n--".to_vec();
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;

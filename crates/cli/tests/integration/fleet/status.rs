@@ -11,7 +11,7 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_and_lists_find_the_tenants_that_need_attention() -> Result<()> {
-    // With three nodes, two forward the lists to the leader.
+    // Use three nodes, so that two of them must forward list requests to the leader.
     let fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
     let app = Channel::new(&fleet, "shop", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["calm", "locked", "resting"]).await?;
@@ -53,7 +53,7 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
         app.expect("status", 0, &["locked has 1 session that waits", "reeve tenant activity locked"])?;
     ensure!(!status.contains("resting"), "a suspended tenant needs no attention");
     app.expect("tenant ls --health Warning,bad", 0, &["resting", "serving: it is suspended"])?;
-    // No tenant has a backup store, so none was fully checked.
+    // No tenant is graded `good`, because without a backup store its backups cannot be checked.
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
     let found = app.admin.json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
     ensure!(slugs(&found) == ["locked"], "{found}");

@@ -54,7 +54,7 @@ async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() ->
     let made = onboard(&fleet, "cho-ray").await?;
     let tenant = made.tenant_id;
 
-    // The first scheduled check is a minute away.
+    // Run an integrity check by hand, because the first scheduled one is a minute away.
     let (code, checked) = admin.code_and_output("integrity check cho-ray")?;
     ensure!(code == Some(0), "{checked}");
 

@@ -145,7 +145,7 @@ fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
         resolved["count"].as_u64() > Some(0) && resolved["errors"] == serde_json::json!({}),
         "{resolved}"
     );
-    // The limit on changes ends this run, however slow the machine is.
+    // `--changes-max` ends this run rather than `--seconds`, so the count is the same on a slow machine.
     let write = "bench write --in-flight 4 --changes-max 20 --seconds 120 --warm-up 0s";
     assert_eq!(dev.json(&write.split(' ').collect::<Vec<_>>())["count"], 20);
     let watched = bench(&["watch", "--watchers", "3"]);
@@ -179,7 +179,8 @@ fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
     let connected = dev.json(&[&["--context", "ehr"], &connect[..]].concat());
     let times = connected["times"].as_array().unwrap();
     let counts: Vec<_> = times.iter().map(|part| part["count"].as_u64()).collect();
-    // Each of two tenants has one resolve, password fetch, connect and two statements. Three rounds make six switches.
+    // Each of five parts (resolve, password fetch, connect, two statements) is timed once for each of the two tenants.
+    // The last part, switching between tenants, is timed once per tenant in each of the three rounds.
     assert_eq!(counts, [2, 2, 2, 2, 2, 6].map(Some), "{connected}");
 
     let token = dev.enroll("auditor", "vera", &nodes);

@@ -82,7 +82,7 @@ async fn a_url_reaches_the_primary_past_its_only_standby() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The standby's replay stays paused, so that an operator can read its older data.
+/// Pauses replay on the first host. It must refuse clients, but stay paused so that an operator can read its old data.
 async fn paused(app: &Channel<'_>, url: &Url) -> Result<()> {
     let standby = app.fleet.postgres(FIRST)?;
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
@@ -145,7 +145,7 @@ impl Url {
     }
 
     /// Waits until the first host refuses connections.
-    /// From then on, every write must succeed and that host serve no data.
+    /// Then checks repeatedly that it still refuses them, and that writes through the URL succeed.
     async fn passes_the_first_host(&self) -> Result<()> {
         let is_refused = || {
             let read = psql(&self.first_host, REPLAYED);

@@ -37,7 +37,7 @@ async fn sqlstate(pool: &PgPool, sql: &str) -> Result<String> {
     }
 }
 
-/// Waits for this output: the figures are missing for a moment after the leader has changed.
+/// Repeats a command until it shows these texts, because load figures are missing briefly after a leader change.
 async fn shows(case: &Channel<'_>, command: &str, texts: &[&str]) -> Result<String> {
     until(command, TIMEOUT, async || case.expect(command, 0, texts).map(Some)).await
 }
@@ -105,7 +105,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached")).await?;
     ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
     shows(case, "tenant ls --health warning", &["busy", "over its quota"]).await?;
-    // A new leader knows the size only from the agent's next report.
+    // Retry, because after a leader change the registry lacks the tenant's size until the agent's next report.
     until("a refusal", TIMEOUT, async || {
         let block = "tenant set busy --on-quota block --dry-run";
         case.expect(block, 2, &["already", "--force"]).map(Some)
@@ -171,7 +171,7 @@ async fn disks(case: &Channel<'_>) -> Result<()> {
     case.eventually("group get vn-1", |group| group["disks"][2]["free_bytes"].as_u64() > Some(0)).await?;
     shows(case, "group get vn-1", &["vn-1 data ok", "vn-1 wal ok", "vn-1 store vn ok"]).await?;
 
-    // No disk has a petabyte free.
+    // Make the disk count as full by requiring a petabyte of free space.
     let agent = case.fleet.primary("vn-1").await?;
     agent.set_env("REEVE_AGENT_HEALTH__MIN_FREE_DISK", "1024TB");
     agent.kill9()?;

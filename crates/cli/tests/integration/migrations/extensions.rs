@@ -7,7 +7,7 @@ use reeve_local::Fleet;
 
 use super::fixture::{Channel, conda};
 
-/// An overload that would run in place of PostgreSQL's own function, if an extension's script could see it.
+/// Overloads two of PostgreSQL's functions with versions that fail. An extension's install script must not call them.
 const PLANTED: &str =
     "CREATE FUNCTION pg_extension_config_dump(text, text) RETURNS void LANGUAGE sql AS 'SELECT 1 / 0';
     CREATE FUNCTION format(text, text) RETURNS text LANGUAGE sql AS 'SELECT (1 / 0)::text';";

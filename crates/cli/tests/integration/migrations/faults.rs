@@ -20,7 +20,7 @@ enum Loss {
 /// When the loss happens.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
-    /// The file has committed, and the registry does not know.
+    /// The migration has committed, but the agent has not reported that to the registry yet.
     AfterCommit,
     /// A non-transactional file has committed its first statement, and is building an index.
     InsideFile,
@@ -85,7 +85,7 @@ async fn a_rollout_survives_losses_and_applies_nothing_twice() -> Result<()> {
         }
         fleet.restore_host(primary.name())?;
     }
-    // An index that was built twice, or left invalid, would differ.
+    // The drift check would find an index that was built twice, or left invalid.
     fleet.wait_replicated(GROUP).await?;
     app.expect("schema drift app", 0, &["3 of 3 tenants checked, 0 drifted"])?;
     drop(app);

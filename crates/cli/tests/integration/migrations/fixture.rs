@@ -1,4 +1,4 @@
-//! A channel of its own for each case: its migration folder, its tenants, and the commands on them.
+//! [`Channel`] gives a test its own schema channel, with a migration folder, tenants and helpers that run the CLI.
 
 use std::fs;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub struct Channel<'a> {
 }
 
 impl<'a> Channel<'a> {
-    /// Pushes these files.
+    /// Creates a channel by pushing these migration files.
     pub async fn new(fleet: &'a Fleet, name: &'static str, files: &[(&str, &str)]) -> Result<Channel<'a>> {
         let channel = Channel::unpushed(fleet, name).await?;
         channel.push(files)?;
@@ -45,7 +45,7 @@ impl<'a> Channel<'a> {
     }
 
     /// Adds or replaces files, pushes the folder, and returns the output.
-    /// There is no trial, so a file may be one that fails.
+    /// The push skips the trial run (`--no-trial`), so it accepts a migration that will fail.
     pub fn push(&self, files: &[(&str, &str)]) -> Result<String> {
         self.push_expecting(files, 0, &[])
     }
@@ -65,7 +65,7 @@ impl<'a> Channel<'a> {
         self.expect(&push, code, texts)
     }
 
-    /// Writes files, and pushes the folder with these flags only.
+    /// Writes files, and pushes the folder with these flags. Unlike [`Channel::push`], it adds no flags of its own.
     pub fn push_with(
         &self,
         files: &[(&str, &str)],
@@ -90,7 +90,7 @@ impl<'a> Channel<'a> {
         Ok(format!("--region vn --channel {} --from {dump}", self.name))
     }
 
-    /// Restores a tenant, moves it to `eu`, and imports its export as `SLUG-copy`, with the check after each.
+    /// Restores a tenant, moves it to `eu`, and imports its export as `SLUG-copy`. Calls `check` after each step.
     pub async fn through_copies(&self, slug: &str, check: impl AsyncFn(&str) -> Result<()>) -> Result<()> {
         self.expect("backup policy --every off", 0, &[])?;
         self.fleet.add_backup_stores(0).await?;
@@ -116,7 +116,7 @@ impl<'a> Channel<'a> {
         )
     }
 
-    /// Pushes these files with a trial, and rolls them out.
+    /// Pushes these files with these flags, and rolls them out.
     pub fn roll_out(&self, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
         self.push_with(files, flags, 0, &[])?;
         self.expect(&format!("rollout start {} --wait", self.name), code, texts)
@@ -161,7 +161,7 @@ impl<'a> Channel<'a> {
         .await
     }
 
-    /// The registry's version of each tenant, as `slug=version`.
+    /// Checks the schema version that the registry has for each tenant. `expected` looks like `hue=1 vinh=2`.
     pub fn expect_versions(&self, expected: &str) -> Result<()> {
         let status = self.admin.json(&format!("schema status {} --tenants", self.name), 0)?;
         let pair = |one: &Value| format!("{}={}", one["slug"].as_str().unwrap(), one["version"]);
@@ -170,7 +170,7 @@ impl<'a> Channel<'a> {
         Ok(())
     }
 
-    /// A pool of the tenant's own login.
+    /// Returns a connection pool that logs in as the tenant's application.
     pub async fn pool(&self, slug: &str) -> Result<PgPool> {
         tenants::wait_resolved(&self.service, &domain(slug)).await?;
         pool(&self.service, slug).await

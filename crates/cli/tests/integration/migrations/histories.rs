@@ -1,4 +1,4 @@
-//! Imports by each tool's history table, and histories that change.
+//! Imports that read each migration tool's history table, and channels whose migrations are repaired or squashed.
 
 use std::fs;
 use std::process::Command;
@@ -39,12 +39,12 @@ async fn imported_squashed_and_repaired_histories_run_no_migration_twice_and_ski
     fleet.shutdown().await
 }
 
-/// A history in which a and c are applied, and b is not.
+/// A migration tool, with the paths of three migrations a, b and c, and history rows that mark a and c as applied.
 struct Tool {
     layout: Layout,
     paths: [&'static str; 3],
     rows: &'static str,
-    /// One more row, of a migration that failed.
+    /// An extra history row for a migration that failed. Empty if the tool does not record failures.
     failed: &'static str,
 }
 
@@ -176,7 +176,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
     let mut pg_dump = Command::new("pg_dump");
     pg_dump.args(["-Fc", "--exclude-schema=_reeve", "-f", &path, &url]);
     ensure!(pg_dump.status()?.success());
-    // The live database has Reeve's ledger too, with the other channel's numbers.
+    // Unlike the dump, the live database also has Reeve's own migration table, with the version numbers of `sorted`.
     for (slug, from) in [("from-file", path.as_str()), ("from-url", url.as_str())] {
         late.expect(&import(slug, "late", from), 0, &[])?;
         late.expect(&format!("tenant migrate {slug}"), 0, &[])?;
@@ -212,7 +212,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     app.expect_sql("two", "SELECT code FROM patient", "700").await?;
     app.expect("audit tail -o json", 0, &["repair V2__code to checksum"])?;
 
-    // V3 reaches the channel only together with the baseline that includes it.
+    // V3 is pushed together with the baseline B3, which already includes it.
     let files = [
         ("V3__name.sql", "ALTER TABLE patient ADD name text;"),
         ("B3__all.sql", "CREATE TABLE patient (code int, name text);"),

@@ -31,7 +31,7 @@ pub async fn each_tool_fills_its_history(fleet: &Fleet) -> Result<()> {
     ] {
         app.expect(&format!("schema push diesel {} {flags}", app.folder()), 2, &[expected])?;
     }
-    // A channel that has tenants gets a search_path.
+    // The search_path can be set on a channel that already has tenants.
     app.expect(&format!("schema push diesel {} --search-path Later,public", app.folder()), 0, &[])?;
     app.push(&[("20240612120000_b/up.sql", "CREATE SCHEMA later; CREATE TABLE b (id int);")])?;
     app.expect("tenant migrate hoi-an", 0, &[])?;

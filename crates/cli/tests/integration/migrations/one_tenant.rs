@@ -77,7 +77,8 @@ pub async fn waits_for_a_long_transaction(fleet: &Fleet) -> Result<()> {
 
     let started = app.admin.json("tenant migrate vinh --no-wait", 0)?;
     app.wait_blocked("vinh").await?;
-    // Without a lock timeout this would queue behind the migration until the long transaction ends.
+    // This insert gets through because the migration has a lock timeout. Otherwise it would queue behind the
+    // migration until the long transaction ends.
     let pool = app.pool("vinh").await?;
     let insert = sqlx::query("INSERT INTO patient (name) VALUES ('quick')").execute(&pool);
     tokio::time::timeout(TIMEOUT, insert).await??;
@@ -86,7 +87,7 @@ pub async fn waits_for_a_long_transaction(fleet: &Fleet) -> Result<()> {
     app.expect(&format!("op wait {}", started["id"].as_str().unwrap()), 0, &["lock timeouts"])?;
     app.expect_sql("vinh", "SELECT count(*) FROM patient WHERE phone IS NULL", "2").await?;
 
-    // A statement that runs for ever is stopped by a cancel.
+    // Cancelling the operation stops a statement that would wait forever.
     app.push(&[("3_slow.sql", "ALTER TABLE patient ADD slow int; SELECT pg_advisory_lock(1);")])?;
     let mut holder = pool.begin().await?;
     sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *holder).await?;
@@ -103,7 +104,7 @@ pub async fn drops_an_invalid_index(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(fleet, "indexes", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["da-lat"]).await?;
     app.sql("da-lat", "INSERT INTO patient (name) VALUES ('twin'), ('twin')").await?;
-    // With IF NOT EXISTS a retry would accept the invalid index.
+    // A failed build must not leave an invalid index: IF NOT EXISTS would make a retry keep that index.
     let unique = "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS patient_name ON patient (name);";
     app.push(&[("2_unique.sql", unique)])?;
     let output = app.expect("tenant migrate da-lat", 8, &["2_unique.sql:1", "23505"])?;

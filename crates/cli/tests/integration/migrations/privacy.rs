@@ -11,7 +11,7 @@ use sqlx::Executor;
 
 use super::fixture::{Channel, PATIENT, all_of};
 
-/// Statements that fail on the patient's name.
+/// Statements whose errors can quote the patient's name.
 const ERRORS: [&str; 28] = [
     "SELECT name::int FROM patient",
     "SELECT name::date FROM patient",
@@ -72,7 +72,8 @@ async fn values_stay_on_the_host_and_the_use_of_tables_is_audited() -> Result<()
     fleet.shutdown().await
 }
 
-/// Invents values, and remembers the part of each word that no change of case or quoting alters.
+/// Generates random values to search for later. Of each word it remembers the lowercase ASCII core, which case folding
+/// and quoting leave unchanged.
 struct Planter {
     random: StdRng,
     planted: Vec<String>,
@@ -151,8 +152,8 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     app.expect("tenant errors refused --reason import", 0, &[&row])?;
 
     for template in STATEMENTS {
-        // Most of these fail.
-        // A superuser's statements are logged before they run, and those of `query` with their error.
+        // Most of these statements fail, but each reaches PostgreSQL's log: a superuser's statement before it runs,
+        // and a statement from `reeve query` together with its error.
         let _ = app.sql("planted", &planter.fill(template)).await;
         let mut query = app.admin.command("query --tenant planted");
         query.arg(planter.fill(template)).output()?;

@@ -5,7 +5,7 @@ use reeve_local::Fleet;
 
 use super::fixture::{Channel, all_of};
 
-/// Each table with the first letters of the application's privileges on it.
+/// Lists each table with the initials of the application's privileges on it, such as `a=SI` for SELECT and INSERT.
 const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(string_agg(left(p, 1), '')) \
     FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS p WHERE has_table_privilege(current_database(), c.oid, p)), ' ' ORDER BY relname) \
     FROM pg_class c WHERE relkind IN ('r', 'p') AND relnamespace = 'public'::regnamespace";
@@ -66,7 +66,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// The source database's `search_path` was set only after the migration file had run.
+/// An import applies a migration's REVOKE to the right table, even if `search_path` changed after the migration.
 async fn revoked_in_an_import(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "path").await?;
     let file = "CREATE SCHEMA s; CREATE TABLE log (id int); REVOKE UPDATE, DELETE ON log FROM CURRENT_USER;";
@@ -122,7 +122,7 @@ async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
     )
     .await?;
     app.create("old")?;
-    // Recreate the state that release 0.2 left.
+    // Imitate a tenant from release 0.2, where the application kept a privilege that a migration had revoked.
     app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
     app.roll_out(
         &[("2_b.sql", "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;")],

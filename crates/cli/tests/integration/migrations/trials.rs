@@ -1,4 +1,4 @@
-//! Trials of pushes and imports, and a channel's options.
+//! Trial runs of pushes and imports on a scratch database, and a channel's options.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
@@ -71,7 +71,7 @@ async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> 
     app.expect("rollout start held --wait", 0, &[])?;
     app.expect_sql("held", "SELECT count(x) FROM v", "0").await?;
 
-    // A baseline does not hide a new file from the trial.
+    // The trial runs a new migration even if a baseline in the same push covers it.
     app.push_with(
         &[("V3__c.sql", "DROP TABLE absent;"), ("B3__all.sql", "CREATE TABLE patient (id int, x int);")],
         "",

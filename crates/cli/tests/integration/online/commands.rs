@@ -39,7 +39,7 @@ async fn a_copy_waits_for_a_manual_switch_or_for_the_window() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Part of the obstacle that [`add_obstacle`] causes.
+/// A word in the message that explains why a tenant cannot move online after [`add_obstacle`].
 pub(super) const OBSTACLE: &str = "_reeve_move";
 
 pub(super) async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> {
@@ -151,7 +151,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
     app.expect("rollout start app", 0, &[])?;
-    // In this time, the rollout would have migrated a tenant that was not being moved.
+    // Wait long enough for the rollout to migrate the tenant, which it must not do during the move.
     tokio::time::sleep(Duration::from_secs(2)).await;
     app.expect_versions("hue=1")?;
     ensure!(operation(app, &started.id).await?.state() == State::Running);

@@ -44,7 +44,7 @@ pub async fn operation(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
     response.into_inner().operation.context("no operation")
 }
 
-/// Waits until the copy is current and waits for the switch. Fails at once if the operation ends instead.
+/// Waits until the copy has caught up and is ready for the switch. Fails at once if the operation ends instead.
 pub async fn wait_ready(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
     let found = until("a copy that is ready", TIMEOUT, async || {
         let found = operation(app, id).await?;
@@ -63,7 +63,8 @@ pub fn expect_group(app: &Channel<'_>, slug: &str, group: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that neither group has a move's slot, side database or login, and the tenant no publication or helper schema.
+/// Checks that a move left no slot, temporary database or temporary role on either group, and no publication or
+/// helper schema in the tenant's database.
 pub async fn expect_no_leftovers(app: &Channel<'_>, slug: &str) -> Result<()> {
     let on_server = "SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^reeve_move_' \
         UNION ALL SELECT datname FROM pg_database WHERE datname ~ '_new_' \

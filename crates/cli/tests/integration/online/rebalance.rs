@@ -9,7 +9,7 @@ use super::{Hospitals, SOURCE, TARGET, expect_group, expect_no_leftovers, two_gr
 use crate::console::person::Person;
 use crate::fixtures::pty::Terminal;
 
-/// An empty database has about 8 MB.
+/// The size gap is small enough that one empty database, of about 8 MB, exceeds it.
 const REBALANCE: &str = "rebalance --min-size-gap 4MB";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

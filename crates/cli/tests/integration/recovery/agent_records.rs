@@ -1,4 +1,4 @@
-//! Agents' signed records recover the changes made after a snapshot or a stale node's last entry.
+//! Agents' signed records recover the changes that a snapshot, or a stale node's data folder, lacks.
 
 #[allow(dead_code, reason = "total_loss uses the rest of it")]
 use std::path::{Path, PathBuf};

@@ -21,7 +21,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
     commit: &'static str,
-    /// A Unix time just after the fleet stopped, when its certificates were valid. If `None`, the archive has the time.
+    /// A Unix time just after the fleet stopped, when its certificates were valid.
+    /// If `None`, the time is in the archive's file `stopped-at`.
     stopped_at: Option<i64>,
 }
 
@@ -117,7 +118,7 @@ fn a_stored_backup_restores_with_the_agents_later_records() -> Result<()> {
     let merged = &restored["heard"];
     assert_eq!(merged["records"], 5);
     assert_eq!(merged["refused"], json!([]));
-    // It was suspended after the backup was saved.
+    // The tenant `two` was suspended after the backup was saved.
     assert_eq!(merged["verdicts"][0]["name"], "two");
     assert_eq!(merged["verdicts"][0]["fate"], "updated");
     Ok(())
@@ -239,7 +240,8 @@ impl ReleaseData {
         let mut command = self.command(&registry_program()?);
         let node = Process(command.args(["--config", "registry.toml"]).spawn()?);
         until("the node to serve at the newest version", TIMEOUT, async || {
-            // A backup names the version too, and `cluster status` would dial the node's stored address.
+            // Read the version from a snapshot. `cluster status` would dial the address that the node had in the
+            // release's fleet.
             self.ask("cluster snapshot save new.snapshot")?;
             let report = self.reeve("cluster snapshot verify new.snapshot --root-key root.key")?;
             fs::remove_file(self.dir.path().join("new.snapshot"))?;

@@ -21,7 +21,7 @@ use super::last_release::{RELEASE_0_2, RELEASE_0_3, Release, ReleaseData, TIMEOU
 pub(super) struct Sink(Arc<Mutex<Vec<String>>>);
 
 impl Sink {
-    /// It ignores requests that do not have exactly this `Authorization` header.
+    /// Starts the sink, which ignores requests that do not have exactly this `Authorization` header.
     pub async fn listen(address: &str, authorization: Option<&'static str>) -> Result<Sink> {
         let sink = Sink::default();
         let bodies = sink.0.clone();

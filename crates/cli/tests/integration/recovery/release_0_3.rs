@@ -67,7 +67,7 @@ async fn check_external_group(stored: &ReleaseData, server: &Provider, sink: &Si
     let database = three["database"].as_str().context("no database")?;
     server.sql(database, "INSERT INTO ward VALUES (2, 'Khoa Tim')").await?;
     sink.wait_for("the new row", |body| body.contains("Khoa Tim")).await?;
-    // A gap would have begun a new generation.
+    // Both streams are still in generation 1, so neither has had a gap.
     assert_eq!(
         stored.list("cdc ls", "streams", &["tenant", "generation"])?,
         json!([["one", 1], ["three", 1]])

@@ -78,7 +78,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
         ensure!(recovery::resolved_at(&fleet, domain).await? > seen, "{slug} resolved at an old revision");
     }
 
-    // The audit log goes on in the same chains.
+    // The audit log continues its existing hash chains.
     let export = ashes.dir().join("audit.jsonl");
     reeve(&ashes, "audit export", &[&export])?;
     reeve(&ashes, "audit verify", &[&export])?;

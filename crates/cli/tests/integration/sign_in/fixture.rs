@@ -40,7 +40,7 @@ impl Provider {
         Ok(Provider { issuer, process })
     }
 
-    /// Replaces its `Settings`.
+    /// Replaces the provider's settings; see `Settings` in provider.js.
     pub async fn set(&self, settings: Value) -> Result<()> {
         let url = format!("{}/test", self.issuer);
         let page = Browser::new()?.send(Method::POST, &url, &[], &settings.to_string()).await?;

@@ -113,7 +113,7 @@ impl World {
         Ok(serde_json::from_slice(&ran.stdout)?)
     }
 
-    /// Makes the device flow's calls, and then the last one again. Returns the role or the error of each.
+    /// Signs in by device flow, then replays the final call. Returns the role or the error from both calls.
     async fn device_flow(&self, settings: Value) -> Result<[String; 2]> {
         self.provider.set(settings).await?;
         let mut client = self.fleet.node(2).or_else(|_| self.fleet.node(1))?.api().identities();
@@ -168,7 +168,7 @@ impl World {
         let token = text(&created["token"]);
         for node in self.fleet.nodes() {
             ensure!(self.me(&node.web_url(), token).await? == 200);
-            // Two of the three forward the change to the leader.
+            // Two of the three nodes must forward this change to the leader.
             let (url, header) = (format!("{}/v1/regions", node.web_url()), format!("Bearer {token}"));
             let body = json!({"region": {"name": format!("r{}", node.id())}}).to_string();
             let page = Browser::new()?

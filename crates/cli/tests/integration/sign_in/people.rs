@@ -60,7 +60,7 @@ impl World {
         Ok(())
     }
 
-    /// Providers omit the groups claim for a person who is in no group.
+    /// A refused sign-in ends the person's sessions. One case has no groups claim, which providers omit if it is empty.
     pub(super) async fn refused_sign_in(&self) -> Result<()> {
         for groups in [json!(["canteen"]), Value::Null] {
             self.provider.set(lan(json!(["dba"]))).await?;

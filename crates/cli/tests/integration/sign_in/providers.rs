@@ -49,7 +49,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the provider has confirmed the only session once more.
+    /// Waits until the registry has rechecked the session with the provider again. There must be only one session.
     async fn next_confirmation(&self) -> Result<()> {
         let confirmed = || anyhow::Ok(self.admin("session ls")?["sessions"][0]["confirm_time"].clone());
         let before = confirmed()?;
@@ -62,7 +62,7 @@ impl World {
     async fn rechecks(&self) -> Result<()> {
         let okta = vera(json!({"like": "okta"}));
         self.expect_device_flow(okta.clone(), "Operator").await?;
-        // The flow's replayed code has made the provider revoke the grant.
+        // `device_flow` replays its code, which makes the provider revoke the grant. The next recheck ends the session.
         until("the session to end", TIMEOUT, async || {
             Ok(self.admin("session ls")?["sessions"][0].is_null().then_some(()))
         })

@@ -72,7 +72,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 /// The part of the full log in which tokens and sessions are created and ended.
 pub fn add_to_log(world: &mut TestCluster) {
     for (what, command) in commands() {
-        // Skip this command, because State does not store its kind of refusal.
+        // This command would be refused, with a kind of refusal that State never stores, so the log leaves it out.
         if what != "Identity.parent" {
             world.say(command);
         }

@@ -97,7 +97,7 @@ fn a_request_stays_until_a_checkpoint_covers_it_and_a_failure_is_recorded_once()
     assert_eq!(detail.as_deref(), Some("the store is full"));
     write(&mut world, 3);
     assert_eq!(after(&mut world, DAY), (false, false));
-    // This record comes from a leader that has been replaced.
+    // A former leader reports an older checkpoint late. The report is ignored.
     assert!(!send(&mut world, record(2, 1_000, earlier)).unwrap());
 }
 

@@ -71,7 +71,7 @@ fn a_regions_records_wait_for_its_own_store_and_residency_counts_where_they_went
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
-    // Its earlier records stay in the fleet's store until they expire.
+    // The records that `vn` wrote earlier stay in the fleet's store, in `eu`, until they expire.
     expect(&world, "residency", Outcome::Failed, "audit store eu");
     world.now += 2_193 * DAY;
     expect(&world, "residency", Outcome::Passed, "on every registry node and in store eu in region eu");

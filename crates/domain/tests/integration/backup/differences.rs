@@ -38,7 +38,7 @@ pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> C
     Command::ReportStep(report)
 }
 
-/// The report of a load whose database has skipped one schema version and has the one after it.
+/// Returns a load's report in which one schema version is missing from the database, but the next one is applied.
 pub fn loaded_with_gap(world: &TestCluster, operation: &OperationId) -> Command {
     let mut report = world.step_report(operation, Outcome::Done).unwrap();
     let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {

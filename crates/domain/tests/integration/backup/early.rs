@@ -28,7 +28,7 @@ fn set_version(world: &mut TestCluster, number: u64, version: u32) {
     world.state.tenants.insert(tenant(number), Arc::new(changed));
 }
 
-/// Tenants 1 and 2 have a backup, and their version has been drilled.
+/// Returns a cluster in which tenants 1 and 2 have a backup, and their schema version has passed a restore drill.
 fn settled() -> TestCluster {
     let mut world = cluster();
     world.now += 10 * MINUTE;
@@ -90,7 +90,8 @@ fn each_schema_version_is_drilled_on_one_tenant() {
     assert_eq!((due(&world), drills(&world)), (vec![], 2));
     assert_eq!(world.catalog(1).drill.as_ref().unwrap().schema_version, Some(7));
 
-    // A tenant that has a backup of the version is preferred, and a failed drill does not spread to the others.
+    // The drill prefers a tenant that already has a backup of the new version. If the drill fails, it is not
+    // repeated on the other tenants.
     for number in [1, 2] {
         set_version(&mut world, number, 8);
     }

@@ -18,7 +18,7 @@ use crate::fixture::{TestCluster, name, sealed};
 
 pub const HOUR: u64 = 3_600_000;
 pub const DAY: u64 = 24 * HOUR;
-/// The version that a loaded database reports. Onboarding reports 6.
+/// The schema version that a restored database reports. A newly onboarded tenant has version 6.
 pub const LOADED_VERSION: u32 = 5;
 pub const SLOT_LSN: u64 = 0x1_0000_0028;
 pub const VERIFIER: &str = "SCRAM-SHA-256$4096:c2FsdA==$c3RvcmVk:c2VydmVy";
@@ -63,7 +63,7 @@ pub fn add_store(store: &str, region: &str) -> backup::Command {
     backup::Command::AddStore(folder_store(store, region))
 }
 
-/// The identity of the tenant with this number. Its operation id uses the same number.
+/// Returns the ids and secrets for a new tenant. Both its tenant id and its operation id derive from `number`.
 pub fn identity(number: u64) -> Identity {
     Identity {
         id: tenant(number),
@@ -218,7 +218,8 @@ impl TestCluster {
         self.backup(backup::Command::UpdatePolicy(update))
     }
 
-    /// The report of the agent that has the open step, with the result that the step needs.
+    /// Builds the report for the operation's open step, from the agent that the step is assigned to.
+    /// A successful report includes a sample result if the step needs one.
     pub fn step_report(&self, operation: &OperationId, outcome: Outcome) -> Option<Report> {
         let (step, direction) = self.op(operation).open_step()?;
         let StepAssignee::Agent(agent) = step.addressee.clone() else {
@@ -288,7 +289,7 @@ impl TestCluster {
         schedule::plan(&self.state, &self.liveness_of(&AGENTS), Stamp(self.now))
     }
 
-    /// One round of the controller. Returns the operations that it started.
+    /// Starts the scheduled operations that are due, as one round of the controller does. Returns their ids.
     pub fn start_due(&mut self) -> Vec<OperationId> {
         let due = self.due();
         let start = |due: schedule::Due| {

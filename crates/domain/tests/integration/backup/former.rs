@@ -75,7 +75,7 @@ fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
     let given_up = world.now;
     world.now += HOUR;
     assert_refused(copy(&mut world, 1, given_up + 1, 7), "outside the window");
-    // The archive may have grown after its last report.
+    // A time after the last report is accepted, because the archive may have grown since that report.
     let operation = copy(&mut world, 1, start + 1_001, 7).unwrap();
     assert_eq!(world.finish(&operation), Status::Done);
 }

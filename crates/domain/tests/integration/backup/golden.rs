@@ -62,7 +62,8 @@ fn archives_copied() -> Backup {
     })
 }
 
-/// Each backup command, and each older command with a field for backups, by the name of its golden file.
+/// Samples of each backup command, and of the other commands that have a field for backups.
+/// Each comes with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let (tenant, operation) = (|| tenant(1), || OperationId::from_random(2));
     let (confirm, scheduling) = (|| "cho-ray".to_owned(), Default::default());
@@ -323,7 +324,7 @@ fn a_state_with_backups_is_read_as_it_was_written() {
     world.start_undo(1).unwrap();
     world.start_restore(3, Point::Time(1_000_000)).unwrap();
     let state = gold::kept("state.v9/backups", &world.state);
-    // Version 9 recorded a drill only with the tenant.
+    // Cluster version 9 recorded a drill on the tenant, not on the backup. The backup must still count as drilled.
     let catalog = &state.backups[&tenant(1)];
     let load = catalog.last_load(catalog.latest().unwrap());
     assert!(matches!(load, Some(verify::Load::Drilled(_))), "{catalog:?}");

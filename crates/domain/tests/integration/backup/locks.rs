@@ -92,7 +92,7 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
     assert_eq!(assignee(&world, &failed), StepAssignee::Agent(name("vn-1")));
     assert_eq!(world.finish(&failed), Status::Done);
 
-    // This is what a standby reports when a recovery conflict cancels its dump.
+    // A standby reports `Retry` when a recovery conflict cancels its dump. The primary then takes over too.
     let cancelled = world.start_backup(1).unwrap();
     assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-3")));
     let report = world.step_report(&cancelled, Outcome::Retry).unwrap();

@@ -61,7 +61,8 @@ fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() 
     assert_eq!(world.finish(&removal), Status::Done);
     assert!(world.state.backups.is_empty());
 
-    // The store still holds the tenant's key, so it counts as in use and an empty folder cannot pass for it.
+    // The store still holds the tenant's key, so it still counts as having backups. An empty folder at its path is
+    // then recognized as a missing mount.
     let store = world.state.backup_stores.keys().next().unwrap().clone();
     assert!(reeve_domain::tenant::erasure::erase::has_backups(&world.state, &store));
 }

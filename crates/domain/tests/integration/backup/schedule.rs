@@ -12,7 +12,7 @@ use reeve_domain::{BackupId, Stamp};
 use super::fixture::*;
 use crate::fixture::TestCluster;
 
-/// No schedule, and only the latest backup is kept.
+/// A policy that schedules nothing and keeps only the latest backup.
 pub fn keep_nothing() -> Update {
     Update {
         every_ms: Some(0),
@@ -47,7 +47,8 @@ fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
         let reviewed = retention::review(&world.state, &tenant(number), Stamp(world.now));
         reviewed.iter().filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label).count()
     };
-    // Monthly: this month and the 12 before it. Daily: the last 7 days, except this week's first, which is weekly.
+    // Monthly backups cover this month and the 12 before it. Daily backups cover the last 7 days, but one of those
+    // is the first of this week and so counts as weekly.
     assert_eq!(["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)), [0, 13, 5, 6, 0]);
     assert_eq!(["yearly", "monthly"].map(|label| count(1, label)), [2, 12]);
     let drill = world.catalog(1).drill.as_ref().unwrap();
@@ -228,7 +229,7 @@ fn drills_go_oldest_first_and_a_failed_one_alerts_until_one_passes() {
     world.run_schedule();
     assert_eq!(world.due(), []);
 
-    // A newer backup is tried at once.
+    // After a failed drill, a newer backup is drilled at once.
     world.now += 1;
     world.back_up(2);
     assert_eq!(due_kinds(&world), [Kind::Drill]);

@@ -240,7 +240,8 @@ fn a_copy_takes_the_place_of_its_original_with_what_has_reached_it() {
     assert_eq!(store::current(&world.state, &name("vn")).unwrap().name, name("far"));
 }
 
-/// Starts a restore to a time, and returns the report that its backup went to the copy.
+/// Starts a point-in-time restore, which first dumps the tenant as of that time. Returns the operation, and a report
+/// that this dump was written to the store's copy.
 fn restore_through_copy(world: &mut TestCluster) -> (OperationId, operation::Report) {
     archive(world, "vn-1");
     let restore = world.start_restore(1, at(world.now)).unwrap();

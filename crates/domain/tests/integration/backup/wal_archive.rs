@@ -44,7 +44,7 @@ pub fn at(ms: u64) -> Point {
     Point::Time(ms as i64 * 1_000)
 }
 
-/// The archive that a restore reads, if it reads one. The restore is then cancelled.
+/// Returns the WAL archive that a restore would read, if any, and cancels the restore.
 pub fn archive_of(world: &mut TestCluster, operation: &OperationId) -> Option<ArchiveRef> {
     let Some(Task::Restore(restore)) = world.op(operation).task.as_deref().cloned() else {
         panic!("not a restore");
@@ -155,7 +155,7 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
     assert_refused(world.start_restore(1, at(start + 5)), "cannot be restored to any time");
 }
 
-/// The time that a restore of tenant 1 replays to, and whether it may stop earlier at the end of the archive.
+/// Returns the target time of a restore of tenant 1, and whether replay may stop before it if the archive ends.
 fn target_of(world: &mut TestCluster, point: Point) -> (Option<i64>, bool) {
     let operation = world.start_restore(1, point).unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref().cloned() else {

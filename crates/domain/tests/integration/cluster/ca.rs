@@ -29,7 +29,7 @@ fn renew(replaces: &str, keep: bool) -> Order {
     })
 }
 
-/// One command of each kind. In this order the first is refused, and all others that change something succeed.
+/// One command of each kind. If they are sent in this order, the first is refused and the others are accepted.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Ca.Finish", Order::Finish(GATE)),

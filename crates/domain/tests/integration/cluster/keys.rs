@@ -227,14 +227,17 @@ fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
         assert_eq!(found, [("new".to_owned(), before)], "after {:?}", entry.command);
         most = most.max(before);
     }
-    // The serializer must see what the stored bytes hold.
+    // Check `envelopes::count` itself: it must find as many secrets as the serialized State contains.
     let bytes = rmp_serde::to_vec_named(&state).unwrap();
     let stored = bytes.windows(11).filter(|window| *window == b"\xaaciphertext").count();
     assert_eq!(envelopes::count(&state).values().sum::<u64>(), stored as u64);
     assert!(most > 10, "{most}");
 }
 
-/// Fails when a secret field is added anywhere, until it is listed here and rotated.
+/// Fails when a `Sealed` field is added anywhere. Make sure that a rotation reaches the new field, then list it here.
+///
+/// Each entry is a file and its number of such fields. The comment says how a rotation reaches them (through the
+/// tenant's row or `rewrap::visit_others`), or why it need not: commands and arguments are not stored in State.
 #[test]
 fn every_secret_field_is_listed() {
     let known = [

@@ -283,7 +283,7 @@ fn advance(transition: Transition) -> Command {
     Command::AdvanceReplication(Advance { group: name("vn-1"), planned_at: Revision(7), transition })
 }
 
-/// The transitions and actions that have fields.
+/// Samples of the replication transitions and actions that have fields.
 fn replication() -> Vec<(&'static str, Command)> {
     let promote =
         Transition::Promote { candidate: name("vn-2"), position: Lsn(500), quorum: quorum(&["vn-3"]) };
@@ -498,7 +498,7 @@ fn every_released_command_is_read_as_it_was_written() {
 }
 
 /// `since.txt` lists every field and variant of a log entry, with the first cluster version that may write it.
-/// A new one fails this test until it has a line there, which makes its author consider the version.
+/// This test fails until a new field or variant is listed there, so that its author has to choose that version.
 #[test]
 fn every_field_and_variant_has_a_first_cluster_version() {
     let path = gold::folder().join("since.txt");
@@ -553,7 +553,7 @@ fn variants() -> Vec<String> {
         of::<Setting>("Setting"),
         of::<SettingState>("SettingState"),
         of::<reeve_domain::tenant::Class>("Class"),
-        // The types that applying an entry stores in State and in the archive.
+        // The remaining types are not in log entries. Applying an entry stores them in State or in the archive.
         of::<reeve_domain::Answer>("Answer"),
         of::<reeve_domain::Event>("Event"),
         of::<reeve_domain::Refusal>("Refusal"),

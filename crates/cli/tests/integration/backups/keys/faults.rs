@@ -210,7 +210,7 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     app.expect(&format!("{recover} {}", flags(&ring, "without-kms")?), 1, &["cannot be reached"])?;
     app.expect(&format!("{recover} {}", flags(&recovery, "survivor")?), 0, &[])?;
     app.expect(&restore_server(&archives[0], &recovery), 0, &[])?;
-    // The snapshot is from before the first change of keys, and the agent's records are from after the last.
+    // The snapshot predates the first key change. The agent's records were exported after the last key change.
     let restore = format!("cluster snapshot restore {old_snapshot} --records {records}");
     app.expect(&format!("{restore} {}", flags(&safe, "with-old-key")?), 1, &["or the recovery key"])?;
     let made = app.admin.json(&format!("{restore} {}", flags(&recovery, "restored")?), 0)?;
@@ -249,7 +249,7 @@ async fn the_root_key_is_rotated_on_schedule() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Restores a new registry backup and extracts a tenant's, with this file as the key.
+/// Saves and restores a registry snapshot, and extracts a tenant's backup. Both use the key file `key`.
 fn read_offline(app: &Hospitals<'_>, key: &str, backup: &str, name: &str) -> Result<()> {
     let snapshot = save_snapshot(app, name)?;
     verify(app, &snapshot, key)?;

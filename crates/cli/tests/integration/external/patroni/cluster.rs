@@ -248,7 +248,7 @@ impl Patroni {
         }))
     }
 
-    /// Variables such as `PATRONI_*` and `PG*` would override the configuration, so none is inherited.
+    /// Starts a program with a clean environment, because `PATRONI_*` and `PG*` variables would override its settings.
     fn spawn(&mut self, name: &str, program: &Path, arguments: &[&str]) -> Result<()> {
         let mut command = Command::new("setpriv");
         if geteuid().is_root() {

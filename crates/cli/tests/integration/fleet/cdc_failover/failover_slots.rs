@@ -34,7 +34,7 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name())).await?;
     fleet.restore_host(old.name())?;
 
-    // The standbys' slot sync workers hang on the frozen primary. That primary's own slot began as a synced copy.
+    // Freeze the new primary, whose slot was synced from the first one. The standbys' slot sync workers then hang.
     let old = it.wait_until_standbys_are_ready().await?;
     let freeze = async {
         fleet.freeze_host(old.name())?;
@@ -87,7 +87,8 @@ async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
         ensure!(member.postgres().ask("postgres", SLOTS).await? == "1");
     }
 
-    // A standby exits if it replays the drop of a database while it has a temporary copy of a slot in it.
+    // Deleting the tenant must not crash a standby. PostgreSQL exits if it replays DROP DATABASE while it still has
+    // a temporary synced slot in that database.
     it.app.expect("cdc resnapshot hue", 0, &[])?;
     let mut standbys = fleet.members(GROUP);
     standbys.retain(|member| member.name() != primary.name());

@@ -89,7 +89,7 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
     let (fleet, loses_slots) = (it.app.fleet, it.loses_slots().await?);
     let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { old.kill9().and_then(|()| old.start()) }).await?;
-    // An agent that takes longer to start than its lease lasts causes a failover.
+    // If the agent's restart outlasts its lease, the group fails over.
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of the agent");
 
@@ -98,7 +98,7 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of PostgreSQL");
 
-    // A frozen agent still has events in memory when it thaws. The consumer would find them out of order.
+    // A frozen agent still has events in memory when it thaws. It must not send them, as they are now out of order.
     let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { fleet.freeze_host(old.name()) }).await?;
     ensure!((gaps > 0) == loses_slots, "{gaps} gaps after a failover");
@@ -123,7 +123,7 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
     let (app, postgres) = (&it.app, fleet.postgres(GROUP)?);
     it.converge().await?;
 
-    // A dead sink holds up no shutdown, and its stream continues afterwards.
+    // A sink that refuses events does not delay PostgreSQL's shutdown, and the stream continues after the restart.
     let restart = async {
         it.consumer.set(Behaviour::Refuse);
         let large = "INSERT INTO visit (note) SELECT repeat('x', 1000) FROM generate_series(1, 5000)";
@@ -178,7 +178,7 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
     it.converge().await?;
-    // The base backup then has the stream's publications.
+    // Add the stores only now, so that the base backup contains the stream's publications.
     fleet.add_backup_stores(7).await?;
     until("a restore window", TIMEOUT, async || {
         let request = ListBackupsRequest { tenant: "hue".to_owned(), ..Default::default() };
@@ -187,7 +187,7 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
         Ok(window.filter(|window| window.closed_reason.is_empty() && !window.ranges.is_empty()))
     })
     .await?;
-    // The consumer gets rows that the archive probably lacks.
+    // The consumer gets rows that are probably not archived yet, and so are lost in the recovery.
     it.under_load(async { Ok(()) }).await?;
 
     fleet.lose_host(GROUP)?;

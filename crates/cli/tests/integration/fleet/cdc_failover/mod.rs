@@ -20,7 +20,7 @@ use crate::backups::fixture::{GROUP, small_fleet};
 use crate::migrations::fixture::{Channel, TIMEOUT, pool};
 
 const SCHEMA: &str = "CREATE TABLE visit (id serial PRIMARY KEY, edits int NOT NULL DEFAULT 0, note text);";
-/// One transaction. Every tenth note is stored out of line, and an update leaves it unchanged.
+/// One transaction of the load. A tenth of the notes are large enough for TOAST, and the update does not touch them.
 const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::text), '') \
         FROM generate_series(1, CASE WHEN random() < 0.1 THEN 200 ELSE 1 END); \
     UPDATE visit SET edits = edits + 1 WHERE id = currval('visit_id_seq') - 5; \
@@ -175,7 +175,7 @@ impl<'a> Streamed<'a> {
 
 async fn write(service: reeve_client::Fleet, commits: Arc<AtomicU64>) {
     loop {
-        // A lost host sends no error.
+        // Use a timeout, because a write to a lost host would hang.
         let written = tokio::time::timeout(Duration::from_secs(3), write_once(&service)).await;
         let is_committed = matches!(written, Ok(Ok(())));
         commits.fetch_add(u64::from(is_committed), Ordering::SeqCst);

@@ -14,7 +14,8 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     let mut fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::without_stream(&fleet, &["vn"]).await?;
     fleet.wait_replicated(GROUP).await?;
-    // A group from release 0.2 lacks only this file. The next change of a setting rewrites postgresql.conf.
+    // Imitate a group from release 0.2, which differs only in lacking this file. Then change any setting, so that the
+    // agent rewrites postgresql.conf with the lower wal_level.
     for member in fleet.members(GROUP) {
         std::fs::remove_file(member.postgres().data_dir().join("reeve_logical_wal"))?;
     }
@@ -32,7 +33,7 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     it.app.expect("group maintenance vn-1 --window 00:00-24:00", 0, &[])?;
     it.converge().await?;
 
-    // PostgreSQL would refuse to start with this slot and a lower wal_level.
+    // While this slot exists, the agent must not lower wal_level, because PostgreSQL would refuse to start.
     let by_hand = "SELECT pg_create_logical_replication_slot('by_hand', 'pgoutput')";
     postgres.ask("postgres", by_hand).await?;
     it.app.expect("cdc rm hue", 0, &[])?;
@@ -50,7 +51,8 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     it.restart("logical").await?;
     drop(it);
     let later = fleet.add_member(GROUP, "vn").await?;
-    // Check the first response, because a new member also carries out the group's last restart request.
+    // Check the value from the standby's first start. A new member also carries out the group's last restart
+    // request, and that restart would hide a wrong initial value.
     let first = until("the new standby to answer", TIMEOUT, async || {
         later.postgres().ask("postgres", "SHOW wal_level").await.map(Some)
     });

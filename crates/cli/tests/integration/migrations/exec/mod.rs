@@ -1,4 +1,4 @@
-//! `reeve rollout exec`, with psql scripts as the team's tool, and with Django and TypeORM.
+//! `reeve rollout exec`, with psql scripts, Django and TypeORM as the migration tool.
 
 mod faults;
 mod scripts;
@@ -33,7 +33,7 @@ impl Channel<'_> {
         check(self.exec_command(flags, &["sh", "-ec", script]).output()?, code, texts)
     }
 
-    /// Starts a script, and returns once the tenant's command is in `pg_sleep`.
+    /// Starts `rollout exec` with a script, and returns once the script is in `pg_sleep` in this tenant's database.
     async fn exec_until_asleep(&self, flags: &str, script: &str, slug: &str) -> Result<Child> {
         let child = self.exec_command(flags, &["sh", "-ec", script]).spawn()?;
         self.wait_sleepers(slug, "1").await?;
@@ -60,7 +60,7 @@ fn check(ran: Output, code: i32, texts: &[&str]) -> Result<String> {
     Ok(joined)
 }
 
-/// Adds a column in one transaction, which sleeps in a tenant whose table `patient` has a row named `slow`.
+/// Returns a script that adds a column in one transaction. The transaction sleeps if `patient` has a row named `slow`.
 fn slow_change(column: &str) -> String {
     format!(
         "psql -Xq -v ON_ERROR_STOP=1 -1 -c 'ALTER TABLE app.ward ADD IF NOT EXISTS {column} text' \

@@ -1,4 +1,4 @@
-//! Failures, interruptions and the login's limits, over tenants in two regions.
+//! `reeve rollout exec` in two regions: failures, interruptions, and the limits of the login that the script gets.
 
 use std::fs;
 

@@ -63,7 +63,8 @@ async fn sell(app: &Channel<'_>, slug: &str, table: &str) -> Result<()> {
     Ok(())
 }
 
-/// The second migration multiplies amounts by 100. A new tenant has its schema, and none of the old tenant's rows.
+/// Checks that the second migration multiplied the old tenant's amounts by 100, and that a new tenant gets the
+/// migrated schema without the old tenant's rows.
 async fn compare(app: &Channel<'_>, table: &str) -> Result<()> {
     let (old, new) = (format!("{}-old", app.name), format!("{}-new", app.name));
     app.onboard("eu", &[&new]).await?;

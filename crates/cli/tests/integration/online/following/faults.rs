@@ -1,4 +1,4 @@
-//! Online moves that must fail, wait or resume. After each, the tenant works where it was or has all of its data.
+//! Online moves that fail, wait or resume. Each leaves the tenant working on the source, or complete on the target.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "column").await?;
     expect_working(&app).await.context("after DDL")?;
 
-    // Only the check during the switch's pause can detect this.
+    // Change the schema after the source has closed to clients. Only the switch's final check can detect that.
     failpoints.set("follow_changes forward closed")?;
     let moving = start_move(&app, "hue --to eu").await?;
     failpoints.reached().await?;
@@ -116,7 +116,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     failpoints.reached().await?;
     ensure!(long.commit().await.is_err(), "the transaction outlived the switch");
 
-    // Wait for enough rounds that a failing probe would become a finding, and a failing login would be reported.
+    // Keep the source closed for several rounds of isolation probes and health checks. None may report a problem.
     tokio::time::sleep(Duration::from_secs(6)).await;
     app.expect_sql(TENANT, CAN_CONNECT, "f").await?;
     let report = app.admin.json("isolation report --closed", 0)?;
@@ -126,7 +126,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     let status = app.admin.json("tenant status hue", 0)?;
     ensure!(!status["health"].to_string().contains("42501"), "{status}");
 
-    // The next attempt reopens the source before it does anything else.
+    // After the agent is killed, the next switch attempt first reopens the source to clients.
     source.kill9()?;
     failpoints.release()?;
     failpoints.set(BEFORE_HOLD)?;
@@ -148,7 +148,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     fleet.shutdown().await
 }
 
-/// The name of the side database on the target.
+/// The name of the database on the target into which the move copies the tenant.
 async fn copy_on(fleet: &Fleet) -> Result<String> {
     let name = "SELECT datname FROM pg_database WHERE datname ~ '_new_'";
     fleet.primary(TARGET).await?.postgres().ask("postgres", name).await
@@ -160,6 +160,6 @@ async fn expect_working(app: &Hospitals<'_>) -> Result<()> {
     app.admit(TENANT, 1).await?;
     let identities = "SELECT count(*) FROM pg_class WHERE relreplident = 'f'";
     app.expect_sql(TENANT, identities, "0").await?;
-    // A failed move does not wait for its target.
+    // Retry, because a failed move ends before the target has cleaned up.
     until("no leftovers", TIMEOUT, async || expect_no_leftovers(app, TENANT).await.map(Some)).await
 }

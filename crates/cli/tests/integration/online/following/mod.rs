@@ -52,12 +52,12 @@ INSERT INTO queue VALUES (currval('patient_id_seq'));
 INSERT INTO "Cache; ""x""" (value) VALUES (E'a\tb');
 SELECT currval('patient_id_seq')"#;
 
-/// Changes made just before the last switch attempt holds the clients, so they can only be copied during the pause.
+/// Changes to make just before the switch pauses the clients. The move can copy these only during that pause.
 const LAST_MOMENT: &str = r#"
 REFRESH MATERIALIZED VIEW CONCURRENTLY census; REFRESH MATERIALIZED VIEW emptied WITH NO DATA; REFRESH MATERIALIZED VIEW filled;
 SELECT setval('ticket', 700, false); DELETE FROM "Cache; ""x""" WHERE id % 2 = 0"#;
 
-/// One line for each kind of content.
+/// Summarizes the database, with one row for each table, sequence, materialized view and large object.
 const DIGEST: &str = r#"
 SELECT 'patient', count(*), md5(string_agg(t::text, ',' ORDER BY t::text)) FROM patient t
 UNION ALL SELECT 'admission', count(*), md5(string_agg(t::text, ',' ORDER BY t::text)) FROM admission t
@@ -195,7 +195,7 @@ async fn with_tenant<'a>(fleet: &'a Fleet, flags: &str) -> Result<Channel<'a>> {
     Ok(app)
 }
 
-/// Starts a move, and returns its id. The writer starts truncating only after the dump, which would block `TRUNCATE`.
+/// Starts a move, and returns its id. Lets [`WRITE`] truncate only after the move's dump, which would block `TRUNCATE`.
 async fn start(app: &Channel<'_>, failpoints: &Failpoints, flags: &str) -> Result<String> {
     let pool = app.pool("hue").await?;
     sqlx::query("DELETE FROM truncating").execute(&pool).await?;
@@ -232,7 +232,7 @@ async fn wait_for(
     Ok(())
 }
 
-/// Returns the operation as text.
+/// Waits until the operation succeeds, and returns its steps as text.
 async fn done(app: &Channel<'_>, id: &str) -> Result<String> {
     let ended = tenants::ended(app.fleet.api(), id, TIMEOUT).await?;
     ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
@@ -249,7 +249,7 @@ impl Load {
     async fn during<T>(&self, app: &Channel<'_>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let service = app.service.clone();
         let (send, mut acknowledged) = tokio::sync::mpsc::unbounded_channel();
-        // A task of its own, because running the CLI blocks this one.
+        // The writer needs its own task, because `work` runs the CLI, which blocks the current task.
         let mut writer = tokio::task::JoinSet::new();
         writer.spawn(async move {
             loop {

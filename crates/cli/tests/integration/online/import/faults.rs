@@ -43,7 +43,7 @@ async fn an_import_that_is_stopped_before_the_switch_leaves_nothing() -> Result<
         ("INSERT INTO flyway_schema_history VALUES (2)", "", "migration history"),
         (wal, "--max-retained-wal 20MB", "--max-retained-wal"),
     ] {
-        // A slot cannot release the WAL of an open transaction.
+        // Keep a transaction open, so that the slot retains all later WAL and can exceed the limit.
         let (running, _) = follow(&app, &old, flags).await?;
         let mut open = PgConnection::connect(&old.url()).await?;
         sqlx::raw_sql("BEGIN; INSERT INTO event VALUES (0, '')").execute(&mut open).await?;

@@ -17,10 +17,10 @@ use crate::online::{TIMEOUT, wait_ready};
 /// The password of the role `app`. No output may contain it.
 pub const PASSWORD: &str = "pa:ss/w@rd 7";
 pub const ENCODED_PASSWORD: &str = "pa%3Ass%2Fw%40rd%207";
-/// Needs quotes in SQL.
+/// The customer's database. Its name needs quotes in SQL.
 pub const DATABASE: &str = "Acme-1";
 
-/// The channel's only version.
+/// The customer's schema, which is also the channel's only migration.
 pub const SCHEMA: &str =
     "CREATE TABLE invoice (id serial PRIMARY KEY, name text NOT NULL, amount int NOT NULL DEFAULT 0);
 CREATE TABLE event (invoice int, note text);
@@ -32,7 +32,7 @@ CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM invoice;";
 pub struct OldServer {
     folder: TempDir,
     bin: PathBuf,
-    /// PostgreSQL refuses to run as root.
+    /// The uid and gid to use if the test runs as root, because PostgreSQL refuses to run as root.
     run_as: Option<(u32, u32)>,
     pub port: u16,
 }
@@ -140,7 +140,7 @@ impl OldServer {
         self.sql("postgres", &query)
     }
 
-    /// The import's publications, the tables with a changed replica identity, and the slots.
+    /// Counts the import's publications, the tables with a changed replica identity, and the slots, as `1|1|1`.
     pub fn leftovers(&self) -> Result<String> {
         let query = "SELECT (SELECT count(*) FROM pg_publication WHERE pubname ~ '^reeve_'), \
             (SELECT count(*) FROM pg_class WHERE relreplident = 'f'), (SELECT count(*) FROM pg_replication_slots)";
@@ -184,7 +184,7 @@ impl Running {
         Ok(fs::read_to_string(self.output.path())?)
     }
 
-    /// Waits until the import's copy is current, and returns its operation.
+    /// Waits until the import's copy has caught up, and returns the id of its operation.
     pub async fn ready(&mut self, app: &Channel<'_>) -> Result<String> {
         let id = until("the import's operation", TIMEOUT, async || {
             let (has_ended, output) = (self.child.try_wait()?.is_some(), self.output()?);
@@ -208,7 +208,7 @@ impl Running {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Waits for its end, and checks the exit code and parts of the output.
+    /// Waits for the program to exit, and checks its exit code and parts of its output.
     pub async fn expect(mut self, code: i32, texts: &[&str]) -> Result<String> {
         let status = until("the end of the import", TIMEOUT, async || Ok(self.child.try_wait()?)).await;
         let output = self.output()?;

@@ -1,4 +1,4 @@
-//! Sources of other versions and kinds.
+//! `reeve tenant import --follow` from PostgreSQL 13, from a standby, through a pooler and over TLS.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -57,7 +57,8 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_returns() -> Res
     a_pooler_is_refused(&app, &old).await.context("PgBouncer")?;
     old.expect_untouched()?;
 
-    // The load rewrites this former tenant's migration ledger. The superuser imports it through the socket.
+    // Import a database that was once a tenant, so the import must rewrite its `_reeve` migration table.
+    // This import connects as a superuser through the Unix socket.
     app.onboard("vn", &["left"]).await?;
     let dump = old.folder().join("left.dump");
     app.expect(&format!("tenant export left {}", dump.display()), 0, &[])?;
@@ -85,7 +86,8 @@ async fn over_verified_tls_and_with_a_truncate_just_as_the_dump_begins() -> Resu
     let refused = Running::start(&mut import(&app, "acme", &url(&fleet.admin_files().ca), ""))?;
     refused.expect(1, &["certificate"]).await?;
 
-    // The first dump in a snapshot starts only when a TRUNCATE waits for the import's locks.
+    // Wrap `pg_dump`, so that its first run with `--snapshot` starts only once a TRUNCATE is waiting for the
+    // import's locks.
     let script = r#"#!/bin/sh
 PATH=${PATH#*:}
 case "$*" in *--snapshot*) if mkdir "$0.once" 2>/dev/null; then
@@ -107,7 +109,7 @@ exec pg_dump "$@"
     fleet.shutdown().await
 }
 
-/// Returns the file with the root of the server's certificate.
+/// Makes the server require TLS. Returns the path of its root CA's certificate.
 fn require_tls(old: &OldServer) -> Result<PathBuf> {
     let now = SystemTime::now();
     let root = ca::root("old", now)?;

@@ -21,7 +21,7 @@ use crate::fixture::{TestCluster, name, sealed};
 #[derive(Clone, Default)]
 struct AgentStore {
     records: BTreeMap<(String, Subject), Statement>,
-    /// The State at the session's last update.
+    /// The State at the last call of `hear`.
     seen: State,
 }
 
@@ -150,7 +150,7 @@ fn records_older_than_the_snapshot_are_ignored() {
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
     kept.hear(&world.state);
-    // These records come from a history that the snapshot never had. Their tenant has a current tenant's domain.
+    // Add records from another history, in which a different tenant has the domain of `cho-ray`.
     let mut other = TestCluster::with_regions(&["vn"]);
     active(&mut other, 2, "cho-ray-old", "cho-ray.example");
     kept.hear(&other.state);

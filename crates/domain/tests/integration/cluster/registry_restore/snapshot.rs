@@ -53,7 +53,8 @@ fn a_restore_bumps_every_counter_and_a_later_restore_bumps_it_further() {
     }
     assert!(node.node > before.next_node && first.next_node > node.node);
 
-    // Even at a thousand changes per second, the first restored cluster cannot overtake one restored an hour later.
+    // Restoring the same snapshot an hour later gives higher revisions than the first restored cluster can have
+    // reached by then, even at a thousand changes per second.
     let hour = 3_600_000;
     let (second, later) = restored(&before, before.clock.plus_millis(hour));
     assert!(second.revision.0 >= first.revision.0 + hour);

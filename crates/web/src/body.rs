@@ -42,7 +42,7 @@ impl BodyReader {
         Ok(BodyReader { body, limits, deadline: Instant::now() + limits.timeout, received: Vec::new() })
     }
 
-    /// Reads until the body ends, which returns true, or more than `bytes` have arrived.
+    /// Reads the body. Returns true if it ends, or false as soon as more than `bytes` have arrived.
     pub(crate) async fn ends_within(&mut self, bytes: usize) -> Result<bool, ApiError> {
         while self.received.len() <= bytes {
             let next = timeout_at(self.deadline, self.body.frame()).await;

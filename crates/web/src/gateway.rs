@@ -53,7 +53,7 @@ pub struct Gateway {
 impl Gateway {
     /// Wraps the router that also serves the gRPC port.
     pub fn new(router: Router) -> Gateway {
-        // This builds each handler once instead of for every call.
+        // `with_state` builds each handler once, instead of for every call.
         let router = router.with_state(());
         Gateway { router }
     }

@@ -94,7 +94,8 @@ struct Submit<'a> {
     label: &'a str,
 }
 
-/// A button that sends its form, with the field `step` unless that is empty. A plain one skips the browser's checks.
+/// A submit button. It sends `step` as a form field, unless that is empty. With `Emphasis::Plain` it skips the
+/// browser's form validation.
 pub fn submit(emphasis: Emphasis, step: &'static str, label: &str) -> Markup {
     Markup::of(&Submit { class: emphasis.class(), step, skips_checks: emphasis == Emphasis::Plain, label })
 }

@@ -11,7 +11,7 @@ const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", POLICY),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
-    // With "no-referrer" a browser sends `Origin: null` with forms, which the cross-site check refuses.
+    // Not "no-referrer": a browser would then send `Origin: null` with forms, which the cross-site check refuses.
     ("referrer-policy", "same-origin"),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
@@ -23,7 +23,7 @@ pub(super) async fn secure(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
-    // The back button must not show a page after its session has ended.
+    // Forbid caching, so that the back button cannot show a page after its session has ended.
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }

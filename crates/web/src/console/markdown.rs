@@ -30,7 +30,7 @@ fn element_with(tag: &'static str, name: &'static str, value: &str, parts: Vec<M
     Markup::of(&Element { tag, attribute, parts })
 }
 
-/// An English document, without its title.
+/// Renders a document, omits its top-level heading, and marks the result as English.
 pub fn render(document: &str, link: Linker<'_>) -> Markup {
     let mut lines = document.lines().map(str::trim_end).peekable();
     let mut blocks = Vec::new();
@@ -94,7 +94,7 @@ fn anchor(title: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// The first of `rows` is the line below the headings.
+/// Renders a table. The first of `rows` is the separator line below the headings, and is skipped.
 fn table(headings: &str, rows: &[&str], link: Linker<'_>) -> Markup {
     let row = |line: &&str| {
         let cells = cells(line).into_iter();

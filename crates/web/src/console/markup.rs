@@ -19,7 +19,7 @@ impl fmt::Display for Markup {
 }
 
 impl Markup {
-    /// Rendering into a string fails only if a `Display` does, and none of ours can.
+    /// Renders a template. The error is ignored: rendering fails only if a `Display` impl does, and none of ours can.
     pub(super) fn of(template: &impl Template) -> Markup {
         Markup(template.render().unwrap_or_default())
     }
@@ -333,7 +333,7 @@ pub fn facts(pairs: Vec<(String, Markup)>) -> Markup {
     description_list("facts", pairs)
 }
 
-/// The same as a row of large figures.
+/// Like [`facts`], but laid out as a row of large figures.
 pub fn figures(pairs: Vec<(String, Markup)>) -> Markup {
     description_list("figures", pairs)
 }

@@ -3,8 +3,8 @@
 //! ```text
 //! request ─► SignedIn ─► Visit ─► a page or a change ─► Page ─► layout ─► security headers
 //! ```
-//! `pages::all` and `actions::all` list what there is. The browser's script fetches a live page again and again, and
-//! shows what changed.
+//! `pages::all` and `actions::all` list the routes. The browser's script refetches a live page periodically, and
+//! updates the parts that changed.
 
 mod actions;
 mod assets;
@@ -174,7 +174,8 @@ async fn show_sign_in(request: Request, sessions: Sessions) -> Response {
 }
 
 async fn not_found(request: Request) -> Response {
-    // The language link repeats the path, and this one may begin with `//`.
+    // The link that switches the language repeats the page's path. An unknown path may begin with `//`, which would
+    // make that a link to another site, so use `/` instead.
     let address = Address { path: "/".to_owned(), ..address_of(&request.into_parts().0) };
     let status = Status::not_found(address.language.t("The console has no page at this address."));
     let page =

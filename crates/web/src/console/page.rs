@@ -103,7 +103,8 @@ struct Layout {
     resume: String,
 }
 
-/// Renders a page. Without a visit it has no menu, and reveals nothing about the cluster.
+/// Renders a page. `visit` is `None` if no user is signed in. The page then has no menu, and reveals nothing about the
+/// cluster.
 pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
     let language = address.language;
     let (other, other_language_name) = language.other();

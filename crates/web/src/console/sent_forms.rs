@@ -1,7 +1,7 @@
 //! Remembers the page that each recent successful form redirected to, so that a resubmitted form goes there too.
 //!
-//! The registry's request id is not enough. A change may remove or replace the form's subject, and the resubmitted form
-//! would then be refused before it reaches the registry.
+//! The registry's deduplication by request id is not enough. A change may remove or replace the object that the form is
+//! about, and the console would then refuse the resubmitted form before it reaches the registry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

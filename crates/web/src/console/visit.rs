@@ -56,7 +56,7 @@ pub(super) struct Address {
     pub parameters: Parameters,
 }
 
-/// Dereferences to the person's [`Language`], so that `visit.t(..)` translates.
+/// One request of a signed-in person. It dereferences to their [`Language`], so that `visit.t(..)` translates.
 pub struct Visit {
     pub(super) address: Address,
     channel: GatewayChannel,
@@ -133,7 +133,7 @@ impl Visit {
         Ok(visit)
     }
 
-    /// A principal with its person's name and address, or else the last part of its id.
+    /// A label for a principal: the person's name and e-mail address if known, or else the last part of its id.
     pub fn name(&self, id: &str) -> String {
         self.people.label(id).unwrap_or_else(|| format::short_name(id).to_owned())
     }
@@ -182,8 +182,8 @@ impl Visit {
         self.field_or(name, "").trim()
     }
 
-    /// The choice that a filter's value selects, or `None` if it is empty. An unknown value is an error, so that it
-    /// does not list everything.
+    /// The choice that a filter's value selects, or `None` if the value is empty. An unknown value is an error, because
+    /// ignoring it would list everything.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Status> {
         let value = self.field(name);
         match choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(value)) {
@@ -221,7 +221,8 @@ impl Visit {
         markup::block("pager", markup::join(links))
     }
 
-    /// Fails at once without a quorum, where a call that needs the leader would wait for its timeout.
+    /// Fails at once if there is no quorum. Call this before a call that needs the leader, which would otherwise wait
+    /// for its timeout.
     pub fn require_leader(&self) -> Result<(), Status> {
         match self.has_quorum {
             true => Ok(()),

@@ -28,7 +28,7 @@ pub(super) const JSON_LINES: &str = "application/x-ndjson";
 pub(super) const BINARY: &str = "application/octet-stream";
 /// Makes nginx pass each part of a response on at once.
 const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
-/// Proxies close a response that is silent for long, nginx after a minute.
+/// The interval between keep-alives on a stream. Proxies close an idle response; nginx does so after a minute.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) async fn call(
@@ -95,8 +95,8 @@ fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Respo
     ([(CONTENT_TYPE, JSON_LINES)], UNBUFFERED, Body::from_stream(lines.fuse())).into_response()
 }
 
-/// An error ends the connection before the last chunk, so that no client mistakes a partial download for the complete
-/// file.
+/// Streams a file. An error ends the connection before the last chunk, so that no client mistakes a partial download
+/// for the complete file.
 fn download(stream: Streaming<DynamicMessage>) -> Response {
     let chunks = stream.map_err(io::Error::other).map_ok(|message| {
         let data = message.get_field_by_name("data");

@@ -49,10 +49,10 @@ pub(crate) use error::ApiError;
 
 /// How many bodies over `SMALL_BYTES_MAX` are received at once.
 const LARGE_BODIES_MAX: usize = 16;
-/// A push lists every file of a channel, so it may be this many times larger than other bodies.
+/// A schema push lists every file of a channel, so its body may be this many times larger than others.
 const PUSH_FACTOR: usize = 4;
-/// The corresponding factor for masking rules, which name every column, and are three times as large in JSON as in
-/// protobuf.
+/// A body with masking rules may be this many times larger than others. The rules name every column, and are three
+/// times as large in JSON as in protobuf.
 const RULES_FACTOR: usize = 10;
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi().to_string());

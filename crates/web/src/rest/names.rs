@@ -52,8 +52,8 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
-/// The field that REST omits. A request for a revision that never arrives would wait, and then look like a failure of
-/// the node. A caller that must see its own changes can use a linearizable read.
+/// The one field that REST omits. With it, a request for a revision that never arrives would wait, and then look like a
+/// failure of the node. A caller that must see its own changes can use a linearizable read instead.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 
 /// The descriptors of the protos, with their comments.

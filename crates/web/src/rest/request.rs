@@ -139,7 +139,7 @@ impl<'a> Builder<'a> {
         if value.is_null() {
             return Ok(());
         }
-        // The registry reads an empty etag as no condition.
+        // Reject an empty etag, because the registry would treat it as no condition and make the change anyway.
         if field.name() == "etag" && value.as_str() == Some("") {
             return Err(error::field(name, "is empty; send the tenant's etag, or leave it out"));
         }

@@ -6,7 +6,8 @@
 //! - `public`: the call needs no bearer token.
 //! - `download`: the response is the stream's `data` fields, joined.
 //! - `mask=a,b`: the body has these fields of the resource, and its keys become the `update_mask`.
-//! - `required=a,b`: the body must have these fields. List each whose default would lift a protection or reset a value.
+//! - `required=a,b`: the body must have these fields. List every field that, if omitted, would default to a value
+//!   that lifts a protection or resets a setting.
 
 use reeve_proto::Rpc::{self, *};
 
@@ -243,8 +244,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,
-    // It renews the certificate that the caller presented. A token must not be exchanged for a certificate that
-    // outlives it.
+    // This call renews the certificate that the caller presented. Over REST it would exchange a token for a certificate
+    // that outlives the token.
     AccessRenewCertificate,
     // These start, check and end the caller's own session, and an API token has none. Browsers use `/session`.
     IdentityCreateSignInLink,
@@ -256,7 +257,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     IdentityBackChannelLogout,
     IdentityCheckSession,
     IdentitySignOut,
-    // It is about the certificate that the caller presented.
+    // This call checks the certificate that the caller presented, and a REST caller has none.
     CaCheckCertificate,
     // It measures the overhead of gRPC.
     BenchEmpty,

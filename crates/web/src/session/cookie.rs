@@ -16,7 +16,7 @@ pub(super) struct Kind {
 pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "SameSite=Strict" };
 /// Ties the identity provider's answer to the browser that asked. `Lax`, because that answer comes from another site.
 pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
-/// The page that a link from `reeve console` leads to.
+/// Remembers the page that the user asked for, to show it after they sign in with a link from `reeve console`.
 pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
 /// Holds the reason why single sign-on failed. If that were in the URL, another site could make the sign-in page show
 /// any text.
@@ -69,7 +69,7 @@ impl Cookie {
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// The cookie's value. If the name occurs twice, one of the cookies was planted, so both are ignored.
+    /// The cookie's value. If the name occurs twice, another host may have planted one of them, so both are ignored.
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
         let mut values = pairs(headers).filter_map(|(name, value)| (name == self.name).then_some(value));
         let value = values.next().filter(|value| !value.is_empty())?;
@@ -89,7 +89,7 @@ impl Cookie {
 }
 
 fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    // Bytes, because another program's cookie on this host need not be ASCII.
+    // Split as bytes, because another program's cookie on this host need not be ASCII.
     let lines = headers.get_all(COOKIE).into_iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='))

@@ -224,7 +224,7 @@ impl Notice {
         format!("{SIGN_IN_PAGE}?notice={}", self.as_str())
     }
 
-    /// The notice for an error. It is `refused` if the registry checked the secret and did not accept it.
+    /// The notice for an error. Any error except a rate limit or an outage gives the notice passed as `refused`.
     fn of(status: &Status, refused: Notice) -> Notice {
         match error::info(status).reason {
             Reason::RateLimited => Notice::RateLimited,

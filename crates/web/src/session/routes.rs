@@ -108,7 +108,8 @@ pub(super) async fn finish_sso(
     }
 }
 
-/// The token's signature authenticates the provider. The specification requires status 400 for every failure.
+/// Handles an OIDC back-channel logout. The logout token's signature authenticates the identity provider. The
+/// specification requires status 400 for every failure.
 pub(super) async fn back_channel_logout(
     State(sessions): State<Sessions>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,

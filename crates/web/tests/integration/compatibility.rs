@@ -19,7 +19,8 @@ pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
             return false;
         };
         let is_field = owner.last().is_some_and(|last| last == "properties");
-        // A new parameter must be optional if its operation, such as `paths /v1/me get`, exists.
+        // A required parameter is breaking if its operation already exists, even if the parameter is new. The first
+        // three steps, such as `paths /v1/me get`, name the operation.
         let owner = if key == "required" && fact[0] == "paths" { &fact[..3] } else { owner };
         !is_field && CONSTRAINTS.contains(&key.as_str()) && exists(owner)
     });

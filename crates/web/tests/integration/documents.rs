@@ -44,7 +44,7 @@ async fn spectral_has_no_warning() -> Result<()> {
 #[test]
 fn the_document_uses_plain_words() {
     let mut document = openapi();
-    // Reasons are the same in every API.
+    // Error reasons are exempt, because REST cannot rename them: they are the same in every API.
     document["components"]["schemas"]["ErrorReason"].take();
     let mut found = Vec::new();
     find_banned(&document, "", &mut found);

@@ -10,9 +10,9 @@ import schemathesis
 from schemathesis.cli import schemathesis as main
 
 REAL_CHANGES = {"CreateTenant", "UpdateTenant", "CreateBackup"}
-# They have no dry run, and change nothing that another request needs.
+# These calls have no dry run, but change nothing that another request needs.
 HARMLESS = {"BatchResolve", "GetSchemaChunks", "Enroll", "CancelSession", "ReadErrors", "CheckIntegrity", "AcknowledgeCredential", "SaveSnapshot"}
-# The first never ends. The dry run of the second connects to the provider that it names.
+# WatchResolutions never ends. A dry run of SetKeyProvider connects to the provider that the request names.
 SKIPPED = {"WatchResolutions", "SetKeyProvider"}
 
 

@@ -133,8 +133,8 @@ impl Change for RevokeToken {
     }
 }
 
-/// The named token's expiry, or empty if there is no such token. Tokens have no id, so the expiry distinguishes this
-/// one from an earlier token of the same name.
+/// The named token's expiry, or empty if there is no such token. Tokens have no id, so the form uses the expiry to
+/// detect that the token was replaced by another of the same name.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let listed = paging::all(|page_token| async move {
         let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };

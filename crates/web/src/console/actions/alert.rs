@@ -46,7 +46,8 @@ impl Change for Acknowledge {
             verb,
             back: path(&["alerts"]),
             fields,
-            // An alert keeps its id when it recurs or covers more tenants. A form must not acknowledge what it did not show.
+            // An alert keeps its id when it recurs or covers more tenants. Tie the form to those two counts, so that it
+            // cannot acknowledge an occurrence that the user has not seen.
             subject: format!("{}-{}", alert.times, alert.count),
             ..Dialog::default()
         })

@@ -77,7 +77,7 @@ pub(super) fn all() -> Vec<ChangeRoute> {
     ]
 }
 
-/// One kind of change. Its methods read what the person entered from the visit.
+/// One kind of change. Its methods read the form's values from the [`Visit`], which is the current request.
 #[tonic::async_trait]
 pub trait Change: Sync {
     /// The dialog to show. Changes nothing.
@@ -121,7 +121,8 @@ pub struct Attempt {
     pub validate_only: bool,
     /// [`Dialog::name_to_type`]. Unless this is a dry run, the person has typed it.
     pub confirm: String,
-    /// [`Dialog::subject`]. A call that takes an id must use it, because this node may not know yet that a name was reused.
+    /// [`Dialog::subject`]. Pass this id to the API instead of the name in the path, because the name may have been
+    /// reused for another object without this node knowing it yet.
     pub subject: String,
 }
 
@@ -136,7 +137,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The outcome of a call that starts an operation: its steps, and then its page.
+    /// The outcome of a call that starts an operation. The dry run lists its steps, and the change leads to its page.
     fn of_operation(visit: &Visit, command: Vec<String>, operation: Option<v1::Operation>) -> Outcome {
         let operation = operation.unwrap_or_default();
         let steps: Vec<String> =
@@ -180,7 +181,7 @@ pub(super) enum Reply {
     Redirect(String),
 }
 
-/// Takes the step that the request asks for. Only a POST can make the change.
+/// Shows the form, runs the dry run or makes the change, as the field `step` asks. Only a POST can make the change.
 pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -> Result<Reply, Status> {
     let dialog = change.dialog(visit).await?;
     let shown = visit.field("subject");
@@ -265,7 +266,7 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
 }
 
 /// Shows the form again after a failure. After a timeout the change may have been made, so the retry keeps the request
-/// id. After a refusal it gets a new one, or the registry would return the same response.
+/// id. After a refusal the retry gets a new id, because the registry would answer the old id with the same refusal.
 fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
     let status = page::http_status(failed);
     let request_id = match status.is_server_error() {

@@ -1,4 +1,4 @@
-//! Moves a tenant, and switches it to the copy that its move keeps current.
+//! Moves a tenant to another group, and requests the final switch of an online move.
 
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;

@@ -35,7 +35,8 @@ impl Change for Restore {
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;
-        // After a move, the archive of the tenant's former group still covers the times before the move.
+        // Offer a point in time if the group supports that, or if there are restorable times anyway. After a move,
+        // those come from the WAL archive of the tenant's former group.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
         choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
@@ -125,7 +126,7 @@ impl Change for Undo {
         let title = visit.fill("Undo the restore of {}", &[&tenant.slug]);
         Ok(Dialog {
             name_to_type: Some(tenant.slug.clone()),
-            // After another restore or undo, this form would bring back a different database.
+            // Tie the form to this database. After another restore or undo, it would bring back a different one.
             subject: kept.name.clone(),
             ..about(&tenant, title, effect, visit.t("Undo the restore"))
         })

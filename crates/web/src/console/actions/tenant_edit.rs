@@ -50,7 +50,7 @@ impl Change for Edit {
         };
         let response =
             TenantServiceClient::new(visit.channel()).update_tenant(change(request)).await?.into_inner();
-        // The registry has normalised the domains.
+        // Build the command from the response, in which the registry has normalised the domains.
         let new = response.tenant.unwrap_or_default();
         let command = command(&current, &new);
         if attempt.validate_only && command.len() == 3 {
@@ -68,7 +68,7 @@ impl Change for Edit {
     }
 }
 
-/// The texts of one field of the form.
+/// Three versions of one form field's text. `typed` is what the user has entered.
 struct Entry {
     /// What the tenant has now.
     current: String,
@@ -153,7 +153,7 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
     if domains.is_changed() {
         mask.push("claims".to_owned());
         tenant.claims = domain_claims(&domains.typed);
-        // The form does not show header and subject claims.
+        // The form does not show header and subject claims, so carry them over unchanged.
         let is_hidden = |claim: &&v1::Claim| matches!(claim.kind(), Kind::Header | Kind::Subject);
         tenant.claims.extend(current.claims.iter().filter(is_hidden).cloned());
     }

@@ -17,12 +17,12 @@ function update(current, next) {
     return;
   }
   if (current instanceof HTMLFormElement) return;
-  // A focused link must not turn into another row's, or Enter would act on the wrong one.
+  // Replace a focused link instead of changing its target, or Enter would open another row's link.
   if (current === document.activeElement && current.getAttribute("href") !== next.getAttribute("href")) {
     current.replaceWith(next);
     return;
   }
-  // What the person has expanded stays so.
+  // Keep a section expanded or collapsed as the user left it.
   if (current instanceof HTMLDetailsElement) next.toggleAttribute("open", current.open);
   for (const name of current.getAttributeNames()) {
     if (!next.hasAttribute(name)) current.removeAttribute(name);

@@ -56,7 +56,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
             visit.relative(principal.certificate_expire_time),
             match principal.revoked {
                 true => badge(Tone::Neutral, visit.t("revoked")),
-                // A node is removed from the cluster instead.
+                // A node gets no revoke link, because its access ends when it is removed from the cluster.
                 false if principal.role() == v1::Role::Node => nothing(),
                 false if profile::is_person(&principal.id) && visit.may(Action::ChangeAccess) => join([
                     link(path(&["access", "principals", &principal.id, "edit"]), visit.t("Edit")),

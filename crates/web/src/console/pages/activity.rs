@@ -12,7 +12,8 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, code, join, lines, muted, nothing, table, text};
 use crate::console::visit::Visit;
 
-/// An agent receives requests once a second. The registry returns the responses that have arrived within this time.
+/// How long the registry waits for the agents, which receive requests only once a second. It then returns the responses
+/// that have arrived.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of statements and of tables. `reeve tenant activity` lists more.
 const ROWS_MAX: usize = 10;
@@ -44,7 +45,7 @@ pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant) -> Sections {
     }
 }
 
-/// The primary comes first.
+/// The activity of a tenant's database on each member of its group, the primary first.
 pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivity>, Status> {
     visit.require_leader()?;
     let mut request = Request::new(v1::GetActivityRequest { tenant: tenant_id.to_owned() });

@@ -52,7 +52,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     };
     let listed = list(visit, request).await.map(|alerts| {
         let skipped = visit.field("page").parse::<usize>().unwrap_or(0);
-        // Alerts may have resolved since the link to this page was made.
+        // If alerts have resolved since the link was made, the offset may be past the end. Then show the first page.
         let start = if skipped < alerts.len() { skipped } else { 0 };
         let end = alerts.len().min(start + PAGE_SIZE);
         let next = (end < alerts.len()).then(|| end.to_string());
@@ -144,7 +144,7 @@ fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
     let mut links = Vec::new();
     let named = alert.tenants.iter().filter(|tenant| !tenant.slug.is_empty());
     for tenant in named.take(TENANT_LINKS_MAX) {
-        // By id, because a deleted tenant's slug may be another tenant's by now.
+        // Link by id, because a deleted tenant's slug may belong to another tenant by now.
         let mut page = path(&["tenants", &tenant.id]);
         if matches!(alert.kind.as_str(), "LongTransaction" | "ConnectionsNearLimit") {
             page.push_str("#sessions");

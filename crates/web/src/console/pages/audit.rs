@@ -1,4 +1,4 @@
-//! Both audit logs, newest first, with a search, and the stores that hold them.
+//! The audit page: searches the registry's and the databases' audit logs, newest first, and lists the audit stores.
 
 use reeve_convert::audit_event::event_from_wire;
 use reeve_convert::time;

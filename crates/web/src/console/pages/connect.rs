@@ -1,4 +1,4 @@
-//! The lines with which each client connects to a tenant. They hold no password, token or key.
+//! Code snippets that show how each client connects to a tenant. They hold no password, token or key.
 
 use reeve_proto::v1;
 

@@ -21,7 +21,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// Each group costs two calls to the leader.
+/// The page is small, because each group on it costs two calls to the leader.
 const PAGE_SIZE: u32 = 12;
 
 /// A group, with the status that only the leader has.
@@ -163,7 +163,7 @@ async fn observe(visit: &Visit, group: v1::Group) -> Observed {
     }
 }
 
-/// Why a group is at risk, from its members' states and the open alerts about it or them.
+/// Why a group is at risk, from its members' states and the open alerts about the group or its members.
 pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> Vec<String> {
     let mut risks = Vec::new();
     if group.fenced {
@@ -269,7 +269,7 @@ fn tile(
         facts.push((visit.t("Disks"), text(visit.t("not checked"))));
     }
     if !is_primary {
-        // Without a primary that reports, the lag is measured against an old position.
+        // Show the lag only if a primary reports. Otherwise it would be measured against an outdated WAL position.
         let mut all = observed.replication.iter().flat_map(|status| &status.members);
         let has_primary = all.any(|other| other.role() == MemberRole::Primary);
         let lag = replication.and_then(|replication| replication.lag_bytes.filter(|_| has_primary));

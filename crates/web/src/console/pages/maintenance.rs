@@ -13,7 +13,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// Runs on a tenant's page.
+/// The maximum number of runs on a tenant's page.
 const LATEST_MAX: usize = 3;
 
 /// The run that the path names.
@@ -46,7 +46,7 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     Ok(Page::live(visit.t("Maintenance"), vec![markup::block("card", rows)]))
 }
 
-/// The section of a tenant's page.
+/// The maintenance section of a tenant's page.
 pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
     let rows = list(visit, &tenant.id).await.map(|runs| {
         let rows = runs.iter().take(LATEST_MAX).filter_map(|run| {

@@ -1,4 +1,4 @@
-//! The state of a move, or of an import that follows its source, on its operation's and its tenant's page.
+//! Shows the progress of a move or of an online import, on the pages of the operation and of the tenant.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::console::markup::{
 };
 use crate::console::visit::Visit;
 
-/// Nothing for other operations.
+/// The section that shows a move's progress. Empty for other kinds of operation.
 pub(super) fn section(visit: &Visit, operation: &v1::Operation) -> Markup {
     let Some(status) = &operation.move_status else {
         return nothing();
@@ -62,7 +62,7 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
         (0, 0) => nothing(),
         (done, 0) => text(format::bytes(done)),
         (done, total) => {
-            // The total is an estimate.
+            // The total is an estimate, and may be less than what is already done.
             let total = total.max(done);
             let label = visit.fill("{} of {}", &[&format::bytes(done), &format::bytes(total)]);
             lines([text(&label), markup::bar(Tone::Busy, done, total, &label)])
@@ -92,7 +92,8 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
     ]
 }
 
-/// The button that requests the switch. It stays after a request, so that a second one can end long transactions.
+/// The button that requests the switch. It remains after a request, so that the user can ask again with the option to
+/// end long transactions.
 fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
     let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);

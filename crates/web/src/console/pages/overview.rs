@@ -19,7 +19,7 @@ use crate::console::visit::{Visit, local, read};
 
 /// The most rows of one section.
 const ROWS_MAX: usize = 20;
-/// The most tenants with lock waits. No other page lists them.
+/// The limit on listed tenants with lock waits. It is higher than `ROWS_MAX` because no other page lists them.
 const WAITING_MAX: usize = 200;
 
 /// A section's rows, and how many things it found.

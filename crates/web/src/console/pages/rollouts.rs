@@ -46,7 +46,8 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     Ok(Page::live(visit.t("Rollouts"), body.collect()))
 }
 
-/// The channels whose new tenants do not get the newest version. A visitor who may not list channels sees none.
+/// A section that lists the channels whose new tenants do not get the newest version. `None` if there are no such
+/// channels, or if the user may not list channels.
 async fn held_back(visit: &Visit) -> Option<Markup> {
     let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
     let list = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await.ok()?.into_inner();
@@ -123,7 +124,7 @@ pub fn state_badge(visit: &Visit, rollout: &v1::Rollout) -> Markup {
     badge(tone, visit.word(rollout.state().as_str_name()))
 }
 
-/// The tenants of these waves: those that are done, all of them, and those that failed.
+/// Counts the tenants of these waves, as (done, all, failed).
 pub fn totals(waves: &[v1::RolloutWave]) -> (u32, u32, u32) {
     waves.iter().fold((0, 0, 0), |(done, all, failed), wave| {
         let size = wave.waiting_count + wave.running_count + wave.done_count + wave.failed_count;
@@ -178,7 +179,7 @@ fn waves(visit: &Visit, rollout: &v1::Rollout) -> Markup {
     table(headings, rollout.waves.iter().enumerate().map(row), visit.t("No tenant needs this version."))
 }
 
-/// A failed tenant's `detail` begins with the migration's file and line.
+/// A table of a rollout's tenants. For a failed tenant, `detail` begins with the migration's file and line.
 fn tenants(visit: &Visit, tenants: &[&v1::RolloutTenant]) -> Markup {
     let rows = tenants.iter().map(|tenant| {
         [

@@ -1,4 +1,4 @@
-//! The runbooks of `docs/runbooks`. They are part of the program, so they open on a network without internet.
+//! Shows the runbooks of `docs/runbooks`. They are compiled into the program, so they need no internet access.
 //!
 //! A runbook covers one symptom. Each alert has a page that only links to its section of a runbook.
 
@@ -63,7 +63,8 @@ fn render(name: &str, document: &str) -> Markup {
     markdown::render(document, &linker)
 }
 
-/// A link in the runbook `from`. The console does not have the rest of the manual, so those pages are named by their path.
+/// Renders a link in the runbook `from`. The console serves only runbooks, so a link to any other page of the manual is
+/// shown as text, followed by that page's path.
 fn reference(from: &str, target: &str, label: &str) -> Markup {
     let (file, _) = target.split_once('#').unwrap_or((target, ""));
     let plain = label.replace('`', "");

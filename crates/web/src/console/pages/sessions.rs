@@ -17,7 +17,7 @@ use crate::console::visit::Visit;
 
 /// The maximum rows for each member, unless the user asks for all.
 const ROWS_MAX: usize = 15;
-/// Root blockers that get a notice above the table.
+/// The most notices above the table. Each is about a root blocker: a session that blocks others but waits for none.
 const NOTICES_MAX: usize = 3;
 
 pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActivity]) -> Markup {
@@ -188,7 +188,8 @@ impl Sessions<'_> {
         ]
     }
 
-    /// The first few of the sessions that this one waits for. In a queue, each waits for all before it.
+    /// The first few sessions that this one waits for. The list can be long, because a session in a lock queue waits
+    /// for all those ahead of it.
     fn blockers(&self, session: &DatabaseSession) -> String {
         const NAMED_MAX: usize = 3;
         let name = |pid: &u32| match *pid {
@@ -201,7 +202,8 @@ impl Sessions<'_> {
         names.join(", ")
     }
 
-    /// The form that signals exactly this session. `None` if the person may not, or the session cannot be signalled.
+    /// The URL of the form that cancels or ends exactly this session. `None` if the user lacks the permission, or the
+    /// session cannot be signalled.
     fn href(&self, session: &DatabaseSession, verb: &str, statement_start: &str) -> Option<String> {
         let parameters: [(&str, &str); 5] = [
             ("subject", self.tenant.id.as_str()),

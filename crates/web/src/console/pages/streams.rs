@@ -23,7 +23,8 @@ pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
-/// One page of the streams of a tenant, of a channel's stream, or of the fleet.
+/// One page of a list of streams: those of `tenant`, or those that belong to the channel-wide stream `parent`. With
+/// both empty, it lists the whole fleet's.
 pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::ListStreamsRequest {

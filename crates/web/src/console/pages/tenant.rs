@@ -76,7 +76,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         parent: link("/tenants", visit.t("Tenants")),
         subtitle: join([code(&tenant.slug), state_badge(visit, &tenant)]),
         buttons: buttons(visit, &tenant, &group),
-        // Each update asks the group's agents.
+        // Refresh less often than other pages, because each refresh queries the group's agents.
         refresh_ms: if tenant.current_operation.is_empty() { 5_000 } else { 2_000 },
         ..Page::live(tenant.display_name.clone(), body)
     })

@@ -163,7 +163,8 @@ fn tenant_life() -> Vec<Json> {
     items.filter_map(|(index, step)| life_item(step, steps.get(index + 1))).collect()
 }
 
-/// The run stops at the first failure, so that it never changes a tenant that it did not create.
+/// The request and test script of one step. The script stops the run at the first failure, so that the run never
+/// changes a tenant that it did not create.
 fn life_item(step: &Step, next: Option<&Step>) -> Option<Json> {
     let route = ROUTES.iter().find(|route| route.rpc == step.rpc)?;
     let mut script =

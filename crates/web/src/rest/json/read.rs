@@ -14,9 +14,9 @@ use tonic::Status;
 use super::{DURATION, STRUCT, TIMESTAMP};
 use crate::rest::names;
 
-/// The deepest request has five levels.
+/// The nesting limit of a body. The deepest valid request has five levels.
 const DEPTH_MAX: usize = 16;
-/// A parsed value takes far more memory than its text.
+/// The limit on JSON values in a body, because a parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 200_000;
 /// An error quotes at most this many characters of an unknown name.
 const NAME_CHARS_MAX: usize = 64;
@@ -62,7 +62,7 @@ pub(in crate::rest) fn shortened(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX).collect()
 }
 
-/// Sets a field, unless one of its alternatives is set. `at` is its name in errors.
+/// Sets a field. Fails if another field of the same `oneof` is set. `at` is the field's name in errors.
 pub(in crate::rest) fn set_field(
     message: &mut DynamicMessage,
     field: &FieldDescriptor,

@@ -70,7 +70,8 @@ impl Serialize for FieldValue<'_> {
             Value::Bytes(value) => STANDARD.encode(value).serialize(out),
             Value::EnumNumber(number) => {
                 let kind = field.kind();
-                // The leader may be of a later release, with values that this node does not know.
+                // The response may come from a leader of a later release. An enum value that this node does not know is
+                // written as the default value.
                 let known = kind
                     .as_enum()
                     .map(|kind| kind.get_value(*number).unwrap_or_else(|| kind.default_value()));

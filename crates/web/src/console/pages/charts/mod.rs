@@ -21,12 +21,12 @@ use crate::console::visit::Visit;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS_LISTED: usize = 10;
 
-/// The section of a tenant's page.
+/// The charts section of a tenant's page.
 pub async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
     section(visit, &tenant.id, "").await
 }
 
-/// The section of a group's page.
+/// The charts section of a group's page.
 pub async fn of_group(visit: &Visit, group: &v1::Group) -> Markup {
     section(visit, "", &group.name).await
 }
@@ -151,7 +151,7 @@ fn tone(kind: Kind) -> Tone {
     }
 }
 
-/// The newest marks as a table, which is also the key to their colours.
+/// The newest events as a table, which also serves as the legend for their colours on the charts.
 fn events(visit: &Visit, marks: &[v1::LoadMark]) -> Markup {
     let rows = marks.iter().rev().take(EVENTS_LISTED).map(|mark| {
         [

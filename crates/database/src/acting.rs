@@ -1,6 +1,6 @@
 //! The advisory lock that lets one agent at a time act on an external server.
 //!
-//! The lock's session has the epoch in its `application_name`, where the next agent reads it.
+//! The session that holds the lock puts its agent's epoch in `application_name`, so that a competing agent can read it.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const RIVALS: &str = "SELECT l.pid, coalesce(CASE WHEN a.usename = session_user 
     FROM pg_locks l LEFT JOIN pg_stat_activity a USING (pid) \
     WHERE l.locktype = 'advisory' AND (l.classid::bigint, l.objid::bigint, l.objsubid) = ($1, $2, 2) \
         AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.pid IS NOT NULL";
-/// The admin sessions named `$1`, change streams, and the sessions of migrations, dumps and loads.
+/// The sessions that a former agent may have left: admin sessions named `$1`, change streams, and the sessions of
+/// migrations, dumps and restores.
 const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND ( \
     (application_name = $1 OR starts_with(application_name, 'reeve-cdc') AND datid IN {our_databases}) \
         AND (usename = session_user OR pg_has_role(usesysid, to_regrole($2)::oid, 'MEMBER')) \
@@ -35,7 +36,7 @@ const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_p
 const TAKE_TOKEN: &str = "SELECT pg_backend_pid() FROM pg_advisory_lock($1, 0)";
 const END: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1)";
 
-/// The group's lock. Dropping it releases the lock, after which the [`Server`] opens no more admin sessions.
+/// The advisory lock of a server group. Dropping it releases the lock, and the [`Server`] opens no more admin sessions.
 pub struct Lock {
     server: Server,
     session: Mutex<PgConnection>,
@@ -43,7 +44,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock, and ends the sessions of former agents. A holder whose epoch is not higher loses the lock.
+    /// Takes the lock, and ends the sessions of former agents. The current holder is evicted unless its epoch is higher
+    /// than `epoch`.
     pub async fn take(server: &Server, epoch: u64) -> Result<Lock, Error> {
         let sharing = server.require_sharing()?;
         let name = format!("{} {epoch}", sharing.session_name("lock"));
@@ -125,7 +127,7 @@ fn epoch_of(name: &str, prefix: &str) -> Option<u64> {
     name.strip_prefix(prefix)?.trim().parse().ok()
 }
 
-/// Ends the sessions of former agents. Any session that they open later detects that they have lost the lock.
+/// Ends the sessions of former agents. If such an agent reconnects, its new session sees that the lock is lost.
 async fn end_former_sessions(
     server: &Server,
     sharing: &Sharing,

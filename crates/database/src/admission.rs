@@ -1,7 +1,7 @@
 //! Admits a tenant to its database on a shared server, with the privilege `CONNECT`.
 //!
-//! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. The logins of migrations,
-//! loads and dumps have their own grant. Revoking it does not end open sessions.
+//! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. The logins for migrations,
+//! restores and dumps are granted `CONNECT` separately. Revoking `CONNECT` does not end open sessions.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::server::{Server, Statement};
 
-/// Whether all, and whether any, of the tenant's roles can connect. Both are null without its database or its roles.
+/// Whether all, and whether any, of the tenant's roles can connect. Both are null if the database or the roles do not
+/// exist.
 const STATE: &str = "SELECT bool_and(can), bool_or(can) FROM pg_database d, pg_roles r, \
         has_database_privilege(r.oid, d.oid, 'CONNECT') AS can \
     WHERE d.datname = $1 AND d.oid IN {our_databases} \
@@ -28,7 +29,7 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
     let database = format!("(SELECT oid FROM pg_database WHERE datname = {})", literal(tenant.as_str()));
     let statements = [lock(tenant), change(tenant, &database, &is_open.to_string())];
     server.execute_ending_blockers("postgres", &statements).await?;
-    // GRANT and REVOKE only warn if they have no effect.
+    // Check the result, because a GRANT or REVOKE that has no effect raises only a warning.
     match (is_so(server, tenant, is_open).await?, is_open) {
         (true, _) => Ok(true),
         (false, true) => Err(Error::permanent(

@@ -1,10 +1,10 @@
 //! Creates and drops the agent's own functions, tables and event triggers in a tenant's database.
 //!
-//! They are in a schema that tenants cannot use. The schema and its objects are members of the extension `plpgsql`,
-//! because `pg_dump` leaves out an extension's members. Each feature's names begin with a prefix of its own.
+//! They are in a schema that tenants cannot use. The schema and its objects are made members of the extension
+//! `plpgsql`, so that `pg_dump` leaves them out. Each feature, such as freezes or quotas, has its own name prefix.
 //!
-//! A trigger on a tenant's table cannot be a member. Reeve takes those out of its dumps itself, and the queries that
-//! list a tenant's definitions skip every trigger whose function is a member.
+//! A trigger on a tenant's table cannot be an extension member. So Reeve itself removes such triggers from its dumps.
+//! The queries that list a tenant's definitions skip every trigger whose function is an extension member.
 
 /// The schema's name.
 pub(crate) const NAME: &str = "_reeve_agent";
@@ -17,7 +17,7 @@ pub(crate) const QUOTA_TRIGGER: &str = "quota_refuse_growth";
 
 const CREATE_SCHEMA: &str = "DO $reeve$ BEGIN
     IF to_regnamespace('_reeve_agent') IS NULL THEN
-        -- Two features may be the first at once. Tenants cannot lock a catalog that they may not write.
+        -- Keeps two sessions from creating the schema at once. Tenants cannot lock this catalog to block us.
         LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE;
     END IF;
     IF to_regnamespace('_reeve_agent') IS NULL THEN
@@ -28,7 +28,7 @@ const CREATE_SCHEMA: &str = "DO $reeve$ BEGIN
     END IF;
 END $reeve$";
 
-/// Event triggers come first, since they depend on the functions.
+/// Lists the objects in the agent's schema. `rank` is the order for dropping: event triggers depend on functions.
 const OBJECTS: &str = "SELECT name FROM (
         SELECT 1, 'EVENT TRIGGER ' || quote_ident(evtname), proname, pronamespace, e.tableoid, e.oid
             FROM pg_event_trigger e JOIN pg_proc f ON f.oid = evtfoid
@@ -67,7 +67,8 @@ pub(crate) fn remove(prefix: &str) -> String {
 /// SQL that makes each of the tenant's relations of these `kinds` call `function` before these `events`.
 ///
 /// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or reuse its name.
-/// So triggers are recognized by their function, which the owner cannot reference. Running this SQL again repairs them.
+/// So triggers are recognized by their function, which the owner cannot reference. Running this SQL again recreates
+/// missing triggers and enables disabled ones.
 pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String {
     format!(
         "DO $reeve$ DECLARE one record; free text; BEGIN

@@ -112,8 +112,8 @@ pub fn ours(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }
 
-/// SQL of a tenant's migration files, or sent between them. It runs as the tenant's own migration role and never as a
-/// superuser.
+/// Marks SQL that comes from a tenant, or runs in the same session as such SQL, as safe. It must run as the tenant's
+/// own migration role, never as a superuser.
 pub fn tenants_own(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }

@@ -19,7 +19,7 @@ const KEY_CHARS_MAX: usize = 60;
 /// Why a history does not fit the channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// A squash reused an earlier file's name, so a row may stand for either file.
+    /// A squash reused an earlier file's name, so a row may refer to the earlier file or to the squashed baseline.
     Ambiguous(String),
     Other(String),
 }
@@ -85,8 +85,8 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "''",
             "WHERE version_id <> 0 ORDER BY version_id, id",
         ),
-        // Atlas runs nothing older than its first row, which may be a baseline or a checkpoint. The flag 4 in `type`
-        // marks a failure as resolved.
+        // Atlas runs no file older than its first row, so that row counts as a baseline. Bit 4 of `type` marks a
+        // failure as resolved.
         Layout::Atlas => (
             "version",
             "CASE WHEN applied < total AND type & 4 = 0 THEN 'failed' \
@@ -94,8 +94,8 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "''",
             "WHERE version NOT LIKE '.%' ORDER BY version COLLATE \"C\"",
         ),
-        // Hasura keeps one list per database. If there are several, the right one cannot be identified, so no row is
-        // returned.
+        // Hasura keeps one list of migrations per database. If there are several lists, the right one cannot be
+        // identified, so the query returns no rows.
         Layout::Hasura => (
             "one.key",
             "CASE one.value WHEN 'true' THEN 'failed' ELSE 'applied' END",
@@ -108,7 +108,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
     let (title, script) = match layout {
         Layout::Flyway => ("description", "script"),
         Layout::Sqlx => ("description", "''"),
-        // Older tables lack this column.
+        // Older Supabase tables lack the column `name`. Reading it through JSON gives NULL instead of an error.
         Layout::Supabase => ("pg_catalog.to_jsonb(reeve_row) ->> 'name'", "''"),
         _ => ("''", "''"),
     };
@@ -215,7 +215,8 @@ fn read(
     Ok(applied)
 }
 
-/// Whether Flyway last ran a repeatable file with its present text. An undo script since then may have dropped its objects.
+/// Whether Flyway has already run the current text of a repeatable file. A run before an undo script does not count,
+/// because the undo script may have dropped the file's objects.
 pub fn has_repeatable(rows: &[Row], repeatable: &Migration) -> bool {
     let Some(name) = flyway::Name::parse(&repeatable.name) else {
         return false;
@@ -252,7 +253,7 @@ impl Reader<'_> {
     fn last_rows<'r>(&self, rows: &'r [Row]) -> Vec<&'r Row> {
         let mut seen = BTreeSet::new();
         let versioned = rows.iter().rev().filter(|row| row.state != "repeatable");
-        // Keep baseline rows: they still cover the lower versions when a later row overrides their own version.
+        // Keep every baseline row. It still covers the lower versions, even if a later row overrides its own version.
         let mut last: Vec<&Row> =
             versioned.filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline").collect();
         last.reverse();
@@ -276,7 +277,7 @@ impl Reader<'_> {
             let Some(other) = namesakes::other_name(self.layout, row, file) else {
                 continue;
             };
-            // A squash often takes the number of a file that it replaces.
+            // A squashed baseline often reuses the number of a file that it replaces. That is not a conflict.
             let is_squashed = number == 1 && (place > 0 || flyway_baseline(&file.name).is_some());
             let is_of_baseline = self.baseline.as_ref().is_some_and(|(key, _)| *key == row.key)
                 && baseline
@@ -306,13 +307,13 @@ impl Reader<'_> {
         let Some((key, squashed)) = &self.baseline else {
             return Ok(applied);
         };
-        // `flyway repair` marks the rows of squashed files as deleted, and their effects stay.
+        // `flyway repair` marks the rows of squashed files as deleted, but those files are still applied.
         applied.extend(with_state("deleted").intersection(squashed));
         let has_row = rows.iter().any(|row| row.state == "applied" && row.key == *key);
         if self.layout == Layout::Flyway || !has_row {
             return Ok(applied);
         }
-        // A squash often takes the name or number of a file that it replaces.
+        // A baseline often reuses the name or number of a file that it replaces, so the row may be that file's.
         if let Some(namesake) = numbers.get(&self.identity(key)).filter(|_| squashed.len() > 1) {
             if applied.intersection(squashed).any(|other| other != namesake) {
                 return Ok(applied);
@@ -356,7 +357,8 @@ impl Reader<'_> {
                     names([key])
                 )));
             }
-            // If the baseline's file ran, only the versions squashed into it count. It lacks versions merged later.
+            // If the baseline's own file ran, count only the versions that were squashed into it. A lower version that
+            // was merged after the squash is not in that file.
             let ran_file = |row: &&Row| {
                 row.key == *key
                     && namesakes::flyway_script(row)
@@ -381,7 +383,7 @@ impl Reader<'_> {
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
         let is_start = |row: &Row| is_baseline(row) || numbers.get(&self.identity(&row.key)) == Some(&1);
         let applied: Vec<&Row> = rows.iter().copied().filter(|row| row.state == "applied").collect();
-        // What ran before the channel's first file was squashed into that file.
+        // Rows before the row of the channel's first file are ignored: their migrations were squashed into that file.
         let start = applied.iter().position(|row| is_start(row)).unwrap_or(0);
         let is_unknown = |row: &&&Row| {
             let is_squashed = floor.is_some_and(|floor| number(&row.key) <= *floor);

@@ -60,8 +60,8 @@ pub fn arrange(
     let (start, before, after) = (take(Phase::Start), take(Phase::BeforeEach), take(Phase::AfterEach));
     let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
     for file in versions.iter_mut().chain(files) {
-        // Flyway uses one session throughout, but Reeve resets it after each file. So repeat the start callbacks'
-        // settings.
+        // In Flyway, the settings made by the start callbacks last for the whole run. Reeve resets the session after
+        // each file, so repeat those settings in each file.
         let settings = statements(&start, &file.history).filter(Statement::is_setting);
         let before: Vec<Statement> = settings.chain(statements(&before, &file.history)).collect();
         let own = std::mem::take(&mut file.up.statements);

@@ -1,9 +1,9 @@
-//! Finds the statements of a script that drop tables, columns or rows, for access policies.
+//! Finds the statements of a script that drop tables, columns or rows. Access policies use the result.
 
 use crate::Script;
 use crate::lexer::{Class, Lexer, Token};
 
-/// Code in strings is read to this depth, as in an `EXECUTE` inside a `DO`.
+/// The maximum depth to which SQL nested in string literals is read, such as an `EXECUTE` inside a `DO`.
 const DEPTH_MAX: usize = 4;
 /// What `ALTER TABLE` can drop without losing values.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];

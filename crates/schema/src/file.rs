@@ -39,7 +39,8 @@ impl File {
         if is(b"", &self.bytes) {
             return true;
         }
-        // Release 0.1 read a Drizzle folder as numbered files, and recorded their checksums without notes.
+        // Release 0.1 read a Drizzle folder as numbered files, and appended no notes (see `notes`). So for a Drizzle
+        // file, also try the content without its notes.
         let without_notes = notes::get(self, notes::WHEN).map(|_| self.as_written());
         [self.bytes.as_slice()].into_iter().chain(without_notes).any(|bytes| {
             [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {

@@ -1,6 +1,7 @@
 //! SQL that creates and fills each tool's history table, as the tool itself does.
 //!
-//! A result may hold several statements. It needs `standard_conforming_strings` on, and no `search_path`.
+//! A returned string may hold several statements. They need `standard_conforming_strings` on, and work with any
+//! `search_path`.
 
 use std::time::Duration;
 
@@ -154,7 +155,7 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
             "INSERT INTO {table} (version) VALUES ({}) ON CONFLICT DO NOTHING",
             literal(&diesel_version(name)),
         ),
-        // Atlas reads the hashes only to resume a partially applied file.
+        // `hash` need not match Atlas's own, because Atlas reads it only to resume a partially applied file.
         Layout::Atlas => format!(
             "INSERT INTO {table} (version, description, applied, total, executed_at, execution_time, hash, operator_version) \
              VALUES ({}, {}, {count}, {count}, pg_catalog.now(), {}, '{}', 'Reeve') ON CONFLICT DO NOTHING",
@@ -197,7 +198,7 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
         Layout::Diesel | Layout::Supabase | Layout::Atlas => {
             format!("version = {}", literal(&key(setup.layout, migration)?))
         }
-        // Its table holds the highest version only.
+        // golang-migrate's table holds only the highest version, so replace the row with that of `previous`.
         Layout::GolangMigrate => match previous {
             Some(previous) => format!(
                 "version <= {}; {}",

@@ -123,7 +123,7 @@ impl Migration {
     }
 }
 
-/// The layout whose rules apply. A seed is not a file of the folder's tool.
+/// The layout whose parsing rules apply. Seeds do not belong to the folder's tool, so they are parsed as plain files.
 fn rules(layout: Layout, kind: Kind) -> Layout {
     if kind == Kind::Seed { Layout::Numbered } else { layout }
 }
@@ -134,7 +134,8 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
         Layout::Goose => Some(Markers::Goose),
         // In a real dump, a line that looks like a marker is part of a function body or of table data.
         Layout::Dump if file.has_dump_header() => None,
-        // Look for markers, or a file written for a tool that uses them would run its down section too.
+        // These files may have been written for a tool that uses markers. If the markers were ignored, the down section
+        // would run right after the up section.
         Layout::Numbered | Layout::Manifest | Layout::Dump => Markers::find(file.text()?),
         Layout::Prisma | Layout::Flyway | Layout::Sqlx | Layout::GolangMigrate => None,
         Layout::Drizzle | Layout::Diesel | Layout::Supabase | Layout::Atlas | Layout::Hasura => None,

@@ -6,11 +6,11 @@ use crate::applied::Row;
 use crate::version_number::{number_and_title, without_suffix};
 use crate::{Layout, Migration, flyway};
 
-/// Flyway shortens a description of more than 200 characters.
+/// How many characters of a description are compared. Flyway shortens descriptions of more than 200 characters.
 const COMPARED_CHARS: usize = 190;
 
-/// The row's name for its migration, if that migration is not `file`. A matching checksum means that the file was only
-/// renamed.
+/// Returns the name in `row` if the row records a different migration than `file`. A row with the file's checksum
+/// records the same migration, even under another name.
 pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> Option<&'a String> {
     let (title, checksum) = match layout {
         Layout::Flyway => {

@@ -38,8 +38,8 @@ impl Role {
             Role::Application => "",
             Role::Reader => "_read",
             Role::Owner => "_ddl",
-            // The migration login has no members and already has the owner's privileges, so grants to it change
-            // nothing.
+            // Map it to the migration login. That login has no members and already has the owner's privileges, so
+            // grants to it change nothing.
             Role::None => "_mig",
         };
         format!("{TENANT}{suffix}")
@@ -49,7 +49,7 @@ impl Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleMap {
     names: Arc<BTreeMap<String, Role>>,
-    /// Supabase's roles need not all be mapped.
+    /// Gives Supabase's platform roles a default mapping, so that the user need not map them all.
     pub(crate) knows_supabase: bool,
 }
 

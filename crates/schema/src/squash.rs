@@ -56,7 +56,8 @@ pub fn plan<'a>(
                 || (order(old.name) == order(&first.name) && first.file.matches(old.checksum))
         });
         let mut squash = of_flyway(folder, versions)?;
-        // A baseline does not contain a version that was merged after it, whatever that version's number.
+        // Keep the list of an already pushed baseline. It does not contain versions that were merged later, even those
+        // with lower numbers.
         if let Some(squash) = squash.as_mut().filter(|_| is_pushed) {
             squash.stands_for = stood_for.to_vec();
         }
@@ -68,7 +69,8 @@ pub fn plan<'a>(
     }
     let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
     let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
-    // Any other missing version means that the checkout is outdated, and the registry refuses the push.
+    // A version that was merged late also counts as squashed. If the folder lacks any other of the channel's versions,
+    // the checkout is outdated, and the registry refuses the push.
     let is_merged_late = |stored: &Stored<'_>| {
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };

@@ -54,7 +54,7 @@ pub(crate) fn builder_with_tls(server: &Url, tls: ClientConfig, timeout: Duratio
         // Requests are rare, and a connection that a firewall has dropped meanwhile would cost a timeout.
         .pool_max_idle_per_host(0)
         .connect_timeout(timeout);
-    // Plain HTTP is allowed on loopback only because it stays on this machine, so it must bypass any proxy.
+    // Plain HTTP to a loopback address is safe only while it stays on this machine, so it must bypass any proxy.
     match server.scheme() == "http" && is_loopback(server.host()) {
         true => builder.no_proxy(),
         false => builder,
@@ -71,7 +71,8 @@ pub fn is_loopback(host: Option<Host<&str>>) -> bool {
     }
 }
 
-/// Why a request got no complete response. It names the host and port only: a URL's path and query may hold a key.
+/// Why a request got no complete response. The message names only the host and port, because a URL's path and query may
+/// hold a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     #[error("{server} cannot be reached: {why}")]
@@ -85,7 +86,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Classifies an error that is, or was caused by, one of `reqwest`.
+    /// Classifies a `reqwest` error, or an error that has one among its causes.
     pub fn new(server: &Url, error: &(dyn Error + 'static)) -> RequestError {
         let (host, port) = (server.host_str(), server.port_or_known_default());
         let server = format!("{}:{}", host.unwrap_or_default(), port.unwrap_or_default());

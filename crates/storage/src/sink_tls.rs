@@ -79,8 +79,8 @@ impl Tls {
         }
     }
 
-    /// What to do if the server closes the connection or refuses a request. Many servers do only that, without a TLS
-    /// alert, when a client certificate is missing or wrong.
+    /// Advice for when the server closes the connection or refuses a request. Many servers react to a missing or wrong
+    /// client certificate in this way, and send no TLS alert.
     pub fn client_certificate_advice(&self) -> Option<&'static str> {
         let was_requested = self.identity.was_requested.load(Ordering::Relaxed);
         was_requested.then_some(match self.identity.key {
@@ -167,7 +167,8 @@ fn certified_key(pem: &str) -> Result<CertifiedKey, String> {
     let key = key.ok_or("the key is damaged, or is not RSA with at least 2048 bits, ECDSA or Ed25519")?;
     let chain = certificates(pem)?;
     let mut chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).flatten().collect();
-    // rustls's own check refuses X.509 version 1, which `openssl x509 -req` writes and servers accept.
+    // Find the key's certificate by searching for the public key's bytes. rustls's own check refuses X.509 version 1
+    // certificates, which `openssl x509 -req` writes and servers accept.
     let public = key.public_key().map(|public| public.to_vec()).unwrap_or_default();
     let has_key =
         |der: &CertificateDer<'_>| !public.is_empty() && der.windows(public.len()).any(|part| part == public);

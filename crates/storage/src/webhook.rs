@@ -26,7 +26,7 @@ use crate::http_client::{self, RequestError};
 use crate::sink_tls::Tls;
 
 const SECRET_PREFIX: &str = "whsec_";
-/// A request's timeout is extended by one period per this many bytes of body, since a large event cannot be split.
+/// The timeout is granted once more for each full MiB of the body, because a large event cannot be split.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 const TIMEOUTS_MAX: usize = 10;
 
@@ -187,8 +187,8 @@ pub fn bearer(token: &str) -> Option<HeaderValue> {
     Some(header)
 }
 
-/// The pause that a response asks for, in seconds or as a date. A date counts from the response's own `Date`, since the
-/// server's clock may differ.
+/// The pause that a response's `Retry-After` header asks for. The header holds seconds or a date. A date is compared
+/// with the response's own `Date` header, because the server's clock may differ from ours.
 pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = value.parse::<f64>() {

@@ -1,7 +1,7 @@
 //! Reads an archive in `pg_dump`'s custom format from a stream: the table of contents, then the blocks of data.
 //!
-//! `pg_restore` is not flexible enough for a load: it forces its own `search_path`, reads a stream only once and in one
-//! job, and skips an entire table because of one bad row.
+//! Reeve restores dumps itself, because `pg_restore` is not flexible enough. It forces its own `search_path`, restores
+//! from a stream with only one job, and skips an entire table because of one bad row.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -40,13 +40,13 @@ pub struct Entry {
     pub(super) drop: String,
     /// `COPY ... FROM stdin`. Empty if the rows are `INSERT` statements.
     pub copy: String,
-    /// Where it is in the stream.
+    /// The byte range of this entry in the archive.
     pub bytes: std::ops::Range<usize>,
 }
 
 impl Entry {
-    /// Whether it is a trigger of a freeze or a quota. Dumps omit their functions, so such a trigger cannot be
-    /// restored.
+    /// Whether this is a trigger that the agent added to enforce a write freeze or a quota. Dumps omit the functions
+    /// that such triggers call, so the triggers cannot be restored.
     pub(super) fn is_agent_trigger(&self) -> bool {
         self.kind == "TRIGGER" && agent_schema::is_own_trigger(&self.create)
     }
@@ -79,7 +79,7 @@ impl<'a> Archive<'a> {
         let mut archive = Archive {
             entries: Vec::new(),
             encoding: None,
-            // A load may ask for another block after the last.
+            // Fused, because a restore may ask for another block after the stream has ended.
             chunks: futures::StreamExt::fuse(chunks),
             current: Bytes::new(),
             received: 0,
@@ -303,7 +303,7 @@ pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -
     out
 }
 
-/// How a block of rows starts. Its pieces follow, and then an empty one.
+/// The header of a block of rows. It must be followed by the rows as [`piece`]s, and then by an empty piece.
 pub fn block_start(id: u32) -> Vec<u8> {
     [&[ROWS_BLOCK][..], &int_bytes(id.into())].concat()
 }

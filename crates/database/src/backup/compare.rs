@@ -20,17 +20,18 @@ const MASKED: &str = "the rows are masked, so they were not compared";
 const LARGE_OBJECT_PIECE_BYTES: i32 = 1 << 20;
 const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadata WHERE oid > $1::bigint::oid ORDER BY pg_largeobject_metadata.oid LIMIT 10000";
 
-/// What is known of the source. An upload has no manifest, and a backup of release 0.1 has recorded no contents.
+/// What the backup recorded about the source database. An uploaded dump has no manifest. A backup of release 0.1 has a
+/// manifest, but no recorded contents.
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// Set if the rows were masked, and so cannot be compared. The load itself reports any rows that it could not
-    /// insert.
+    /// The number of rows, if they were masked. Masked rows cannot be compared, so only the restore itself reports the
+    /// rows that it could not insert.
     pub masked_rows: Option<u64>,
 }
 
 impl Source<'_> {
-    /// Also counts the rows, and reads the schema version.
+    /// Compares the rows and the schema version. Returns the row count and the schema version that were found.
     pub async fn compare_rows(
         &self,
         server: &Server,
@@ -129,7 +130,7 @@ fn recomputed(relation: &str) -> String {
     format!("the recomputed values of {relation}")
 }
 
-/// Returns the number of rows in tables.
+/// Compares the hashes of the rows and the large objects. Returns the number of rows, excluding materialized views.
 async fn compare_hashes(
     snapshot: &mut Snapshot,
     recorded: &Contents,
@@ -164,8 +165,8 @@ async fn compare_hashes(
         }
         let mut found = hash_rows(snapshot, relation, set, progress).await?;
         if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
-            // `--quote-all-identifiers` also quotes the values of types such as regclass. Older backups were dumped
-            // without it, so try both forms.
+            // Newer backups are dumped with `--quote-all-identifiers`, which also quotes the values of types such as
+            // regclass. The hash did not match without quoting, so try again with it.
             let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
             quote.execute(&mut snapshot.session).await?;
             found = hash_rows(snapshot, relation, set, progress).await?;
@@ -249,8 +250,8 @@ async fn hash_large_objects(snapshot: &mut Snapshot, progress: &Progress) -> Res
     }
 }
 
-/// Release 0.1 recorded a row count for each partition. They are summed per table, because a load may route a row to
-/// another partition.
+/// Compares row counts in the format of release 0.1, which has one count per partition. The counts are summed per
+/// partitioned table, because a restore may route a row to another partition.
 fn compare_counts(
     expected: &[Table],
     found: &[Table],

@@ -6,21 +6,21 @@ use reeve_domain::backup::restore::differences::{KEPT_MAX, RESTORE_DIFFERS};
 
 use crate::error::Error;
 
-/// An operation keeps 2,000 bytes of an error.
+/// Limits the list in an error message, because an operation's record stores only 2,000 bytes of its error.
 const LISTED_BYTES_MAX: usize = 1_500;
 const LINE_CHARS_MAX: usize = 300;
 
 #[derive(Default)]
 pub struct Differences {
     lines: Vec<String>,
-    /// The key of each line.
+    /// For each of `lines`, the normalised name of its object.
     objects: Vec<String>,
     named: BTreeSet<String>,
     pub unchecked: Vec<String>,
-    /// The rows were masked, so the rules are the likely cause.
+    /// The rows were masked, so the masking rules are the likely cause of any difference.
     pub is_masked: bool,
-    /// The load cannot store a materialized view's own rows. A stale view is ordinary, so one that comes out differently
-    /// is listed in `refreshed`, and does not fail the load.
+    /// The restore refreshes materialized views, because it cannot write the backup's rows into them. The source's view
+    /// may simply have been stale. So a view whose rows differ is listed in `refreshed`, and does not fail the restore.
     pub refreshes_views: bool,
     pub refreshed: Vec<String>,
 }

@@ -26,7 +26,8 @@ use crate::server::capabilities::Capability;
 use crate::server::settings::SessionSettings;
 use crate::server::{BULK_LOCK_TIMEOUT, Server, connect};
 
-/// `pg_dump` takes its locks first, so later checks for a deadlock can be rare.
+/// The first and the longest interval between deadlock checks. `pg_dump` takes all its locks at the start, so later
+/// checks can be rare.
 const POLL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
 
 const LEDGER: &str = "_reeve.schema_migrations";
@@ -51,7 +52,7 @@ const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('se
 const HAS_HIDDEN_ROWS: &str =
     "SELECT min(oid::regclass::text) FROM pg_class WHERE relrowsecurity AND row_security_active(oid)";
 
-/// Fails if the dump role, whose session this is, cannot read all rows.
+/// Fails if row-level security hides rows from the dump role. `session` must be a session of that role.
 pub(super) async fn check_row_security(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
     if server.capabilities().has(Capability::BypassRls) {
         return Ok(());
@@ -64,7 +65,8 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
     }
 }
 
-/// On a shared server the dump role has only the tenant's privileges, and an administrator may have added a table.
+/// Fails if the dump role cannot read a table. On a shared server that role has only the tenant's privileges, so it may
+/// be unable to read a table that an administrator created.
 async fn check_readable(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
     if !server.is_shared() {
         return Ok(());
@@ -127,7 +129,7 @@ async fn keep_chunk((dump, kept): Reading<'_>) -> Result<Option<(Bytes, Reading<
     Ok(Some((chunk.freeze(), (dump, kept))))
 }
 
-/// A later major version may reserve more words, so a dump that one may load quotes every name.
+/// Makes `pg_dump` quote every name. A later major version may reserve more words, and could not restore them unquoted.
 pub const QUOTE_ALL: &str = "--quote-all-identifiers";
 
 /// The error for a `pg_dump` that has failed.
@@ -138,9 +140,11 @@ pub fn dump_failed(failure: Failure) -> Error {
 /// The code of [`deadlock`]'s error. The dump can start over at once.
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
-/// Returns only on a deadlock: `pg_dump` waits for a statement, such as `TRUNCATE`, that waits for the snapshot's
-/// session `pid`. PostgreSQL cannot detect it, because it does not know that this session waits for `pg_dump`. The
-/// tenant's statements would queue up meanwhile.
+/// Watches for a deadlock, and returns only if it finds one.
+///
+/// In this deadlock, `pg_dump` waits for a tenant's statement such as `TRUNCATE`. That statement waits for the session
+/// `pid`, which holds the snapshot. The agent keeps that session open until `pg_dump` ends. PostgreSQL cannot see this
+/// last dependency, so it does not break the deadlock, and the tenant's other statements queue up.
 pub async fn deadlock(server: &Server, database: &str, pid: i32) -> Error {
     let query = "SELECT EXISTS (SELECT FROM pg_stat_activity a, unnest(pg_blocking_pids(a.pid)) AS ahead \
         WHERE datname = $1 AND usename = $2 AND wait_event_type = 'Lock' AND $3 = ANY (pg_blocking_pids(ahead)))";

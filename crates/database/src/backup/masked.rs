@@ -14,19 +14,19 @@ use crate::mask::check::{Checked, raise_sequence};
 use crate::mask::schema::Schema;
 use crate::mask::{Masker, Problems, TableMasker};
 
-/// An operation keeps 2,000 bytes of an error.
+/// Limits the list in an error message, because an operation's record stores only 2,000 bytes of its error.
 const PROBLEMS_BYTES_MAX: usize = 1_600;
 
 /// How each block of a dump is masked.
 pub struct Plan {
-    /// The maskers, by block id. A block without one is not allowed through.
+    /// The maskers, by block id. A block without a masker is skipped.
     tables: BTreeMap<i64, Arc<TableMasker>>,
     pub unchecked: BTreeSet<String>,
     rows: AtomicU64,
 }
 
-/// Whether an entry holds values that no rule covers: large objects, and the planner's samples of columns. The
-/// triggers of a freeze or a quota are left out of every dump.
+/// Whether a masked dump omits this entry. It omits large objects and planner statistics, because they hold values that
+/// no rule masks. Like every dump, it also omits the agent's freeze and quota triggers.
 pub fn is_left_out(entry: &Entry) -> bool {
     let is_about_object = ["ACL", "COMMENT", "SECURITY LABEL"].contains(&entry.kind.as_str());
     entry.is_agent_trigger()
@@ -40,7 +40,7 @@ pub async fn describe(session: &mut PgConnection, entries: &[Entry]) -> Result<S
     let mut schema = Schema::read(session).await?;
     for entry in entries {
         if ["CONSTRAINT", "FK CONSTRAINT", "INDEX"].contains(&entry.kind.as_str()) {
-            // Statements about clustering and replica identity may follow.
+            // Use only the entry's first statement. Any others are about clustering or replica identity.
             schema.add_key(entry.create.split(";\n").next().unwrap_or_default());
         }
     }

@@ -1,4 +1,5 @@
-//! Dumps a tenant's database, loads a dump into a side database, and compares the two.
+//! Dumps a tenant's database, loads a dump into a side database (a staging database; see [`side`]), and compares the
+//! result with the original.
 //!
 //! ```text
 //! dump:  snapshot ─► pg_dump ─► contents (row hashes, definitions)
@@ -40,7 +41,7 @@ pub async fn schema_of(server: &Server, database: &str) -> Result<(u32, String),
     dump::Snapshot::open(server, database).await?.schema().await
 }
 
-/// The error for an order that cannot be carried out as it is written.
+/// The error for an invalid order from the registry.
 pub fn bad_order(why: impl ToString) -> Error {
     Error::permanent("BAD_ORDER", why)
 }

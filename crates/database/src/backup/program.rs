@@ -1,4 +1,4 @@
-//! Runs PostgreSQL's client programs, and keeps the end of what they print to stderr.
+//! Runs PostgreSQL's client programs, and extracts the cause of a failure from their stderr.
 
 use std::process::Stdio;
 

@@ -1,8 +1,8 @@
 //! Finds tables whose file was truncated. A dump of such a table succeeds without the lost rows, and no checksum fails.
 //!
 //! PostgreSQL's statistics identify suspects cheaply, but may be out of date. A suspect is confirmed by an index entry
-//! that points beyond the file's end. The dump role reads that index, because planning a query can call a tenant's
-//! function.
+//! that points beyond the file's end. The index is read as the unprivileged dump role, because planning a query can
+//! call a tenant's function.
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -13,7 +13,7 @@ use crate::roles::{self, DUMP_ROLE};
 use crate::server::{Server, connect};
 
 const SUSPECTS: &str = include_str!("shortened.sql");
-/// Only an index scan follows every pointer.
+/// Forces a plain index scan, because only that reads the row that each index entry points to.
 const BEFORE_SCAN: &str = "SAVEPOINT scan; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
     SET LOCAL enable_sort = off; SET LOCAL jit = off";
 /// The table or its column was dropped since it was listed.
@@ -22,7 +22,8 @@ const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 /// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.
 type Suspect = (i64, String, Option<String>, String);
 
-/// The names of truncated tables in a live database. A standby finds none until the database's first backup.
+/// The names of truncated tables in a live database. On a standby, the result is empty until a first backup has given
+/// the dump role access to the database.
 pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> Result<Vec<String>, Error> {
     let mut admin = server.control(database).await?;
     let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut admin).await?;

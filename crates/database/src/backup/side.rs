@@ -1,8 +1,9 @@
-//! Side databases: one that is being loaded (`TENANT_new_…`), and one that a restore replaced (`TENANT_old_…`).
+//! Manages a tenant's side databases: one that a dump is being loaded into (`TENANT_new_…`), and a former database that
+//! a restore has replaced (`TENANT_old_…`).
 //!
 //! The tenant's logins cannot connect to either: no HBA rule admits them, or on a shared server they lack `CONNECT`.
-//! While a side database is being loaded it has a login of the same name, with the privileges of the tenant's migration
-//! role.
+//! The dump is loaded by a temporary login role that has the same name as the side database, and the privileges of the
+//! tenant's migration role.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -25,7 +26,7 @@ pub struct SideDatabase<'a> {
     name: &'a str,
 }
 
-/// The login of a side database that is being loaded.
+/// The temporary login role that loads a dump into a side database.
 pub struct Loader<'a> {
     side: &'a SideDatabase<'a>,
     password: Zeroizing<String>,
@@ -40,8 +41,8 @@ impl<'a> SideDatabase<'a> {
         }
     }
 
-    /// Drops all side databases of a tenant, and their logins. With `keeps_retired`, it keeps those left by an earlier
-    /// move, since nothing in them depends on the tenant's roles.
+    /// Drops all side databases of a tenant, and their login roles. With `keeps_retired`, it keeps each `_old_`
+    /// database in which nothing depends on the tenant's roles. A move leaves such a database behind.
     pub async fn drop_all(server: &Server, tenant: &TenantId, keeps_retired: bool) -> Result<(), Error> {
         let query = "SELECT datname::text FROM pg_database d WHERE starts_with(datname, $1) AND oid IN {our_databases} \
                 AND NOT ($2 AND datname ~ '_old_' AND NOT EXISTS (SELECT FROM pg_shdepend s JOIN pg_roles r ON r.oid = s.refobjid \
@@ -86,7 +87,7 @@ impl<'a> SideDatabase<'a> {
         Ok(Loader { side: self, password })
     }
 
-    /// The statements that create its login.
+    /// The statements that create the login role that loads this database.
     pub(crate) fn create_login(&self, verifier: &str) -> Vec<Statement> {
         let (name, is_shared) = (quoted(self.name), self.server.is_shared());
         let login = format!(
@@ -101,13 +102,14 @@ impl<'a> SideDatabase<'a> {
         statements.push(format!("CREATE ROLE {name} {}", roles::joined(self.server, &login)));
         statements.extend(is_shared.then(|| format!("GRANT CONNECT ON DATABASE {name} TO {name}")));
         if self.server.capabilities().has(Capability::TempFileLimit) {
-            // An index that the database had must be built again, however large it is.
+            // Lift the limit on temporary files: the restore must rebuild every index, however large.
             statements.push(format!("ALTER ROLE {name} SET temp_file_limit = -1"));
         }
         statements
     }
 
-    /// Drops its login. What the dump created as that login goes to the tenant.
+    /// Drops the login role that loaded this database. Objects that the role owns are reassigned to the tenant's owner
+    /// role.
     pub async fn drop_login(&self) -> Result<(), Error> {
         let name = quoted(self.name);
         let end = sqlx::query(self.server.fill(
@@ -119,7 +121,8 @@ impl<'a> SideDatabase<'a> {
         self.server.execute_ending_blockers(self.name, &statements).await
     }
 
-    /// Marks it as complete. After a failover, an asynchronous standby may have only a part of it.
+    /// Marks the database as completely loaded. Without this mark, a standby that is promoted during the load could not
+    /// tell that it has only part of the data.
     pub async fn mark_ready(&self) -> Result<(), Error> {
         let comment = format!("COMMENT ON DATABASE {} IS {}", quoted(self.name), literal(READY));
         self.server.execute_outside_transaction(comment).await
@@ -140,19 +143,22 @@ impl Loader<'_> {
     pub async fn session(&self) -> Result<PgConnection, Error> {
         let side = self.side;
         let options = side.server.bulk_options(side.name, side.name).password(&self.password);
-        // The commit that marks the database as ready flushes all of it.
+        // Asynchronous commits are safe here, because the later commit that marks the database as ready flushes all
+        // earlier WAL.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
         let mut session = connect(&options).await?;
-        // Minor versions from before August 2024 lack this setting, and would refuse a login that names it.
+        // Allow reading views. This cannot be a connection option, because minor versions from before August 2024 lack
+        // the setting and would refuse the connection.
         let read_views = "SELECT set_config(name, '', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
         sqlx::raw_sql(read_views).execute(&mut session).await?;
         Ok(session)
     }
 
-    /// A new session whose large objects all of the tenant's logins can use.
+    /// A new session for creating large objects, such that all of the tenant's logins can use them.
     pub(super) async fn session_for_large_objects(&self) -> Result<PgConnection, Error> {
         let mut session = self.session().await?;
-        // With this capability the database disables privilege checks on large objects, so their owner does not matter.
+        // With this capability, privilege checks on large objects are disabled, so any owner works. Without it, the
+        // tenant's group role must own them.
         if !self.side.server.capabilities().has(Capability::BuiltInPrivileges) {
             let become_group = format!("SET ROLE {}", Ident::of(self.side.tenant).quoted());
             sqlx::raw_sql(ours(become_group)).execute(&mut session).await?;

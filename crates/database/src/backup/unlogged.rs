@@ -1,11 +1,12 @@
-//! Names the unlogged tables and sequences of a database that was recovered from WAL, which holds none of their data.
+//! Lists the unlogged tables and sequences of a database that was recovered from WAL. Their data is lost, because it is
+//! never written to the WAL.
 
 use sqlx::PgConnection;
 
 use super::differences;
 use crate::error::Error;
 
-/// An operation truncates each line of its proof at 400 bytes.
+/// Limits the list in a warning, because an operation's record truncates each reported line at 400 bytes.
 const LIST_BYTES_MAX: usize = 280;
 
 /// A sequence that belongs to an unlogged table's column is left out.
@@ -16,7 +17,8 @@ const UNLOGGED: &str = "SELECT c.relkind = 'r', format('%I.%I', n.nspname, c.rel
         AND d.objid = c.oid AND d.refclassid = 'pg_class'::regclass AND t.relpersistence = 'u')) \
     ORDER BY 2";
 
-/// Warnings that list them. `session` belongs to the dump role, which searches only `pg_catalog`.
+/// Warnings that list the unlogged tables and sequences. `session` must be the dump role's, whose `search_path` has
+/// only `pg_catalog`.
 pub async fn warnings(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     let found: Vec<(bool, String)> = sqlx::query_as(UNLOGGED).fetch_all(session).await?;
     let mut warnings = Vec::new();

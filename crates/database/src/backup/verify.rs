@@ -1,4 +1,4 @@
-//! Checks the indexes of a loaded side database, before it may become a tenant's own.
+//! Checks the indexes of a restored database, before it replaces the tenant's current database.
 
 use sqlx::PgConnection;
 

@@ -1,4 +1,4 @@
-//! Turns the messages of `pgoutput` into a stream's events. It never waits.
+//! Turns the messages of `pgoutput` into a stream's events. It only decodes buffered messages, and never waits for I/O.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ pub struct Catalog {
     pub tables: HashMap<u32, Table>,
     /// Names of types, for columns that have changed since.
     pub types: HashMap<u32, String>,
-    /// Schema changes arrive as the markers that `polling` writes, and later than the first rows that they affect.
+    /// Schema changes are detected by polling (see `polling`). Each arrives as a marker in the WAL, possibly after rows
+    /// that it has already affected.
     pub is_polled: bool,
 }
 
@@ -37,7 +38,7 @@ pub struct Changes<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
     pub catalog: Catalog,
-    /// This decoder serves a resend, and decodes only the rows of the catalog's tables.
+    /// This decoder serves a resend (see `outdated`), so it decodes only the rows of the tables in `catalog`.
     is_resend: bool,
     /// The last event that the sink has stored. After an error, a large transaction resumes from here instead of from
     /// its start.
@@ -50,9 +51,9 @@ pub struct Changes<'a> {
     question: Option<Question>,
     /// The changes of these tables are left out up to an LSN; see [`Verdict::SkipUntil`].
     skipped: HashMap<u32, u64>,
-    /// The former description of each table whose current one must be announced before its next row.
+    /// The tables whose schema change must be announced before their next row, each with its former description.
     unannounced: HashMap<u32, Table>,
-    /// Each table's last announced description, whether it was announced before its marker or at it.
+    /// When polling, the description of each table that was last sent to the sink. It avoids announcing a change twice.
     announced: HashMap<u32, Table>,
     transaction: Option<Commit>,
     xid: u32,
@@ -63,7 +64,7 @@ pub struct Changes<'a> {
     /// The batch's last event belongs to the current transaction. It is held until the next message shows whether it
     /// ends that transaction.
     has_open_event: bool,
-    /// The outdated tables that the present transaction has changed.
+    /// The outdated tables that the current transaction has changed. Those changes were not sent.
     held_back: BTreeSet<Arc<str>>,
     pub outdated: Outdated<'a>,
     /// The set of ignored or outdated tables may have changed since it was last reported.
@@ -74,7 +75,7 @@ pub struct Changes<'a> {
 #[derive(Clone)]
 enum Target {
     Ignored,
-    /// The table is outdated, and a resend will have its changes.
+    /// The table is outdated. Its changes are not sent now, because a resend will cover them.
     HeldBack(Arc<str>),
     SchemaChanges {
         is_of_0_2: bool,
@@ -150,7 +151,7 @@ impl<'a> Changes<'a> {
         !(self.question.is_some() || awaits_resend || self.batch.is_full() && self.has_events())
     }
 
-    /// The transaction that a poll must have seen before decoding goes on.
+    /// If decoding is paused for the `polling` journal, the id of the transaction that the journal must include.
     pub fn needs_journal(&self) -> Option<u32> {
         self.question.map(|_| self.xid)
     }
@@ -207,7 +208,8 @@ impl<'a> Changes<'a> {
         batch
     }
 
-    /// The tables that are not streamed and those that are sent again, if they may have changed.
+    /// Describes the tables that are not streamed, and the outdated tables. `None` if neither list can have changed
+    /// since the last call.
     pub fn take_table_news(&mut self) -> Option<(Option<String>, String)> {
         if self.transaction.is_some() || !std::mem::take(&mut self.has_table_news) {
             return None;
@@ -216,7 +218,7 @@ impl<'a> Changes<'a> {
         Some((self.selection.not_streamed(tables.values()), self.outdated.describe(tables)))
     }
 
-    /// Advances the position while only other databases write.
+    /// Advances the position between transactions, so that it also moves while only other databases write.
     pub fn keepalive(&mut self, lsn: u64) {
         if self.transaction.is_none() {
             self.position = self.position.max(lsn);
@@ -304,7 +306,8 @@ impl<'a> Changes<'a> {
         }
         let delete = event("d", Some(old), None);
         let insert = Change { old_key: Some(old), ..event("c", None, Some(&new)) };
-        // The consumer has the unchanged values only in the old row, so the insert must come before the delete.
+        // Unchanged TOAST values are not in the event, so the consumer must copy them from the old row. In that case,
+        // send the insert before the delete.
         let (first, second) = match new.unchanged.is_empty() {
             true => (delete, insert),
             false => (insert, delete),
@@ -330,13 +333,15 @@ impl<'a> Changes<'a> {
         let before = change.before.as_ref().filter(is_announced);
         let after = change.after.as_ref().filter(is_announced);
         let [had_rows, has_rows] = [before, after].map(|it| it.filter(|table| table.problem.is_none()));
-        // The catalog already showed the table as it is after this change, so its earlier rows were wrongly ignored.
+        // The table was streamable before this change, but its rows were ignored. That happens if the catalog was read
+        // after the change, and so already showed the table as not streamable.
         let has_missed =
             self.ignored.remove(&id) && had_rows.is_some_and(|table| self.selection.includes(table));
         let why = change.harm(had_rows, has_rows);
         let why = why.or(has_missed.then_some("it was changed while the stream was behind"));
 
-        // Make the consumer discard the wrong rows first, since any schema change is easy to apply to an empty table.
+        // Make the consumer discard its wrong rows before the schema change, which is then easy to apply to the empty
+        // table.
         let commit = self.transaction.as_ref().ok_or(Malformed)?;
         let events = self.batch.events.len();
         let discarded =
@@ -344,7 +349,8 @@ impl<'a> Changes<'a> {
         if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
             self.batch.discard(commit, self.number, table);
         }
-        // An event that release 0.2 may have sent keeps its ID.
+        // The schema change normally takes the second of its two numbers. One from release 0.2 takes the first, because
+        // that release may already have sent it under that ID.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
         self.unannounced.remove(&id);
@@ -404,8 +410,8 @@ impl<'a> Changes<'a> {
         Ok(target)
     }
 
-    /// How many event numbers each change reserves. With polling, an extra one before the change is for
-    /// [`Changes::announce_ahead`].
+    /// How many event numbers each change reserves: two, because a change may become two events. Polling reserves one
+    /// more, before the change, for [`Changes::announce_ahead`].
     fn step(&self) -> u64 {
         if self.catalog.is_polled { 3 } else { 2 }
     }

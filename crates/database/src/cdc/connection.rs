@@ -199,8 +199,11 @@ impl Connection {
         }
     }
 
-    /// Creates a slot. Returns its start LSN, and the name of a snapshot at that LSN. The name is valid while `self` is
-    /// idle. PostgreSQL first waits for all transactions that have written. A temporary slot ends with the connection.
+    /// Creates a slot. Returns its start LSN, and the name of a snapshot at that LSN. The snapshot can be imported only
+    /// until this connection's next command.
+    ///
+    /// PostgreSQL first waits for all open transactions that have written. A temporary slot is dropped when the
+    /// connection closes.
     pub async fn create_slot(&mut self, slot: &str, is_temporary: bool) -> Result<(u64, String), Error> {
         // Versions before 15 do not accept options in parentheses.
         let (kind, options) = match (is_temporary, self.has_failover_slots) {
@@ -264,7 +267,8 @@ impl Connection {
             self.buffer.advance(skipped);
             self.to_skip -= skipped;
             if let Some(length) = self.next_length().filter(|length| *length > ROW_BYTES_MAX) {
-                // It is a logical decoding message, or else a change of a row, whose relation follows its tag.
+                // Only a logical decoding message (tag `M`) or a row change can be this large. In a row change, the
+                // relation's OID follows the tag.
                 let start = self.buffer.get(5 + DATA_HEADER..);
                 let Some(&[tag, relation @ ..]) = start.and_then(<[u8]>::first_chunk::<5>) else {
                     return Ok(None);

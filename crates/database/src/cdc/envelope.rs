@@ -1,5 +1,7 @@
-//! Writes events in Debezium's JSON envelope, and collects them in batches. `docs/reference/change-events.md` is the
-//! contract. Writing to a `Vec` cannot fail, so those results are ignored.
+//! Writes events in Debezium's JSON envelope, and collects them in batches. `docs/reference/change-events.md` specifies
+//! the format.
+//!
+//! The results of `write!` are ignored, because writing to a `Vec` cannot fail.
 
 use std::io::Write;
 use std::ops::Range;
@@ -43,7 +45,8 @@ pub struct Commit {
     pub lsn: u64,
     /// Microseconds since 1970.
     time: i64,
-    /// JSON text. `head` runs up to the number in the event's ID, and `fields` from there to the table in `source`.
+    /// Prebuilt JSON text. `head` is the event's start, up to the number in its ID. `fields` follows that number, and
+    /// ends before the table's name in `source`.
     head: String,
     fields: String,
 }
@@ -56,7 +59,7 @@ pub struct Batch {
     pub events: Vec<(EventId, Range<usize>)>,
     /// With this batch, all WAL before this LSN is processed. 0 if the position has not changed.
     pub position: u64,
-    /// Its last event belongs to the transaction or snapshot with this LSN, whose end is not in the batch.
+    /// Set if the batch ends in the middle of a transaction or snapshot: the LSN of that transaction or snapshot.
     pub unfinished: Option<u64>,
     /// When its first event was committed, in microseconds since 1970.
     pub oldest: Option<i64>,
@@ -65,14 +68,15 @@ pub struct Batch {
     pub edit: EditStage,
 }
 
-/// How much of the stream's last edit the sink has received, once it has stored a batch.
+/// How far the last edit of the stream's tables or masking rules has reached the sink, once the sink has stored this
+/// batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EditStage {
     #[default]
     Pending,
-    /// It knows which tables were added and removed.
+    /// The sink knows which tables were added and removed.
     Announced,
-    /// It also has their rows.
+    /// The sink also has the rows of the affected tables.
     Applied,
 }
 

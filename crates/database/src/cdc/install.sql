@@ -8,7 +8,8 @@ CREATE TABLE _reeve_agent.cdc_tables (
     id oid PRIMARY KEY, ancestors oid[] NOT NULL, description jsonb NOT NULL, former_names jsonb[] NOT NULL DEFAULT '{}');
 INSERT INTO _reeve_agent.cdc_tables SELECT id, ancestors, description FROM ({tables}) AS described;
 
--- A row here reaches the streams in commit order. Any login could forge a logical decoding message instead.
+-- Inserts into this table carry schema changes to the streams, in commit order. Logical decoding messages are not used
+-- for this, because any login could forge one.
 CREATE TABLE _reeve_agent.cdc_schema_changes (change text);
 
 -- Each column's number, and the table and the name by which masking rules know it.

@@ -28,7 +28,7 @@ pub const RESEND_SUFFIX: &str = "_resend";
 /// Why a stream has stopped reading.
 #[derive(Debug)]
 pub enum Stop {
-    /// It cannot continue from its position. The registry orders the next generation.
+    /// The stream cannot continue from its position. The registry then starts a new generation, with a new snapshot.
     Gap(String),
     /// A new stream cannot send these tables with these rules.
     Refused(Error),

@@ -1,6 +1,6 @@
 //! Installs and removes what streams need inside a tenant's database: two publications, and the event triggers that
-//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`. Where there can be
-//! no event triggers, each function here leaves its work to `polling`.
+//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`. On servers that do
+//! not allow event triggers, each function here delegates to `polling`.
 
 use reeve_domain::TenantId;
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -26,28 +26,31 @@ const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
 const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
 
-/// Unlike the superuser's objects, those of `ctl_owner` are listed in `pg_shdepend`.
+/// `ctl_owner` owns one publication, so that [`DATABASES`] can find it in `pg_shdepend`. That catalog does not list the
+/// bootstrap superuser's objects.
 const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Release 0.2 announced deferrable keys. The correction reaches the sinks like any other key change.
+/// Saves the keys that release 0.2 announced, which included deferrable ones. They are put back after the upgrade, so
+/// that their correction reaches the sinks as an ordinary key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
     FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
 
-/// Takes a lock, because two streams of a tenant may start at once. Tenants cannot block it: they cannot lock a catalog
-/// that they may not write.
+/// Takes a lock, because two streams of a tenant may start at once. The lock is on a catalog that tenants cannot lock,
+/// so they cannot block it.
 const BEGIN: &str =
     "BEGIN; SET LOCAL lock_timeout = '3s'; LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE";
-/// Gives up before a waiting migration would check for a deadlock.
+/// The timeout is shorter than `deadlock_timeout`, so in a deadlock this session fails and the migration does not.
 const LOCK_OUT_MIGRATIONS: &str =
     "SET LOCAL lock_timeout = '200ms'; LOCK TABLE _reeve_agent.cdc_schema_changes";
 /// Whether this release's objects exist, and whether those of release 0.2 do.
 const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
-/// `pg_shdepend` is shared, so no tenant's database has to be opened.
+/// The databases that have the publications. `pg_shdepend` is a shared catalog, so no tenant's database has to be
+/// opened.
 const DATABASES: &str = "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
     WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = to_regrole({owner}) AND d.datallowconn";
 const UNFOLLOWED: &str = "(is_published <> (description ->> 'problem' IS NULL) OR description IS DISTINCT FROM \
@@ -102,8 +105,9 @@ pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The selected tables that the event triggers have not published, or whose recorded description is stale. That is the
-/// case until a stream selects the table, and after a change by a transaction that began before the triggers existed.
+/// The selected tables that the event triggers have not published, or whose recorded description is stale. A table is
+/// unpublished until a stream first selects it. A description is stale if the table was changed by a transaction that
+/// began before the triggers existed.
 pub async fn unfollowed(
     server: &Server,
     session: &mut PgConnection,

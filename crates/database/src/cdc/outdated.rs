@@ -1,5 +1,5 @@
-//! Tracks the tables whose rows at the sink are wrong after a schema change or an edit, and merges their new snapshot
-//! into the stream. It does no I/O.
+//! Tracks outdated tables: those whose rows at the sink are wrong after a schema change, or after an edit of the
+//! stream's rules. A resend reads such tables again, and this module merges the result into the stream. It does no I/O.
 //!
 //! ```text
 //! stream   ── other tables' changes go on; those of the outdated tables are held back ──┬─► all tables
@@ -9,8 +9,9 @@
 //! stream sees any further schema change first, and cancels the resend. The resend ends when it has sent everything
 //! that the stream held back. Its events get IDs just below the stream's position, so that IDs keep rising.
 //!
-//! Nothing of this is stored. The stream's position stays before the schema change, and the registry keeps an edit's
-//! earlier rules, until the resend is complete. After a crash the stream therefore finds the same tables outdated.
+//! None of this state is stored. Until the resend is complete, the stream's stored position stays before the schema
+//! change, and the registry keeps the rules from before the edit. After a crash, the stream therefore finds the same
+//! tables outdated again.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -28,9 +29,9 @@ const CLOSE_BYTES: u64 = 16 << 20;
 pub struct Edit<'a> {
     /// The earlier selections, which the sink's rows may still reflect.
     pub earlier: &'a [Selection],
-    /// It takes effect at this LSN, which is after all that an earlier session has sent.
+    /// The edit takes effect at this LSN, which is later than everything that earlier sessions have sent.
     pub lsn: u64,
-    /// An earlier session has announced the tables that it adds and removes.
+    /// An earlier session has already announced the tables that the edit adds and removes.
     pub is_announced: bool,
 }
 
@@ -57,7 +58,7 @@ struct Resend {
     piece: Option<(Batch, usize)>,
     /// All snapshot rows, and all changes before this LSN, are merged. 0 while snapshot rows remain.
     merged_to: u64,
-    /// The last commit of which the stream held back a change.
+    /// The LSN of the last transaction in which the stream held back a change to one of these tables.
     last_held: u64,
 }
 

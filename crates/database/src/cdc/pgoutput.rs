@@ -30,7 +30,8 @@ pub(crate) enum Message<'a> {
     },
     Update {
         relation: u32,
-        /// The replica identity's columns. With a key, only if it changed or is stored out of line.
+        /// The old values of the replica identity's columns. If the identity is a key, they are sent only when the key
+        /// changed or is stored out of line.
         old: Option<Tuple<'a>>,
         new: Tuple<'a>,
     },
@@ -156,7 +157,8 @@ impl<'a> Input<'a> {
         (0..count).map(value).collect()
     }
 
-    /// Any login can write a logical decoding message, with any content.
+    /// The table's OID, if this logical decoding message is a valid marker. Invalid ones are not errors, because any
+    /// login can write a message with any content.
     fn marker(&mut self) -> Option<u32> {
         let (is_transactional, _lsn) = (self.u8().ok()? == 1, self.u64().ok()?);
         let (prefix, length) = (self.name().ok()?, self.u32().ok()?);

@@ -29,7 +29,8 @@ impl Selection {
         self.masker.is_some()
     }
 
-    /// A table with a problem is included: the consumer must learn that it is not streamed.
+    /// Whether the table is selected. This includes a table that cannot be streamed, so that the consumer is told about
+    /// it.
     pub fn includes(&self, table: &Table) -> bool {
         let root = table.root();
         let without_columns = |masker: &Masker| masker.table(&root.schema, &root.table, &[]).ok();
@@ -38,7 +39,7 @@ impl Selection {
             && !masker().is_some_and(|masker| masker.is_left_empty())
     }
 
-    /// Whether `earlier` sent the same rows of an included table as this selection would.
+    /// Whether the selection `earlier` also included this table, and masked it in the same way.
     pub fn continues(&self, earlier: &Selection, table: &Table) -> bool {
         earlier.includes(table)
             && match (&self.masker, &earlier.masker) {
@@ -69,7 +70,7 @@ impl Selection {
         }
         let masker = masker.table(&root.schema, &root.table, &columns);
         let masker = masker.map_err(|problems| unfit(problems.to_string()))?;
-        // A delete has only the key's values.
+        // A delete event has only the key's values, so a key column's mask must not depend on a column outside the key.
         let is_key = |position: usize| table.key.contains(&columns[position].name);
         let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
         match (0..columns.len()).filter(|position| is_key(*position)).find(needs_more) {

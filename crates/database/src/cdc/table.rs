@@ -17,7 +17,7 @@ pub struct Table {
     pub id: u32,
     #[serde(flatten)]
     pub name: Name,
-    /// The partitioned table at the top.
+    /// For a partition, the root of its partition tree.
     pub partition_of: Option<Name>,
     /// The tables that it inherits from, directly or not. Empty for a partition.
     #[serde(default)]

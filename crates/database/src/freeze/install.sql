@@ -30,5 +30,6 @@ BEGIN
         RETURN NEXT;
     END LOOP;
 END $$;
--- The state before the dump. Standbys get it too, so a move can be confirmed after a failover.
+-- The result of freeze_state before the dump. It is a table so that standbys have it too, and a move can still be
+-- confirmed after a failover.
 CREATE TABLE _reeve_agent.freeze_recorded (id oid NOT NULL, sequence_value text)

@@ -19,8 +19,9 @@ const INSTALL: &str = include_str!("install.sql");
 const RECORD: &str = include_str!("record.sql");
 const REMOVE_0_2: &str = include_str!("remove_0_2.sql");
 
-/// Blocks sequence changes. It is used only just before the switch, because it makes an `INSERT` into a table with a
-/// serial column fail with SQLSTATE 42501 before the freeze's trigger fires, if the transaction asked for `READ WRITE`.
+/// Blocks sequence changes. It is run only just before the move switches over, because it has a side effect. In a `READ
+/// WRITE` transaction, an `INSERT` into a table with a serial column then fails with a permission error (42501) instead
+/// of the freeze's read-only error.
 pub const REFUSE_SEQUENCES: &str = "REVOKE EXECUTE ON FUNCTION \
     nextval(regclass), setval(regclass, bigint), setval(regclass, bigint, boolean) FROM PUBLIC";
 const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
@@ -30,8 +31,8 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
 END $reeve$";
 
 const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// Release 0.2 listed the relations in a comment. It refused changes of sequences, so their values still match the
-/// dump.
+/// Keeps only the relations that release 0.2 recorded, in a comment, when it froze the database. Sequences' current
+/// values are kept too: that release blocked sequence changes, so the values still match the dump.
 const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
     AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \

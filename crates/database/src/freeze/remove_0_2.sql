@@ -2,7 +2,8 @@
 DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_write() CASCADE;
 DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_sequence(regclass, bigint, boolean);
 
--- Never with CASCADE, which would drop the extension, and with it the tenant's functions.
+-- Drop the event trigger explicitly. It is a member of the extension plpgsql, so CASCADE would drop that extension, and
+-- with it the tenant's functions.
 DO $reeve$ BEGIN
     IF EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_refuse_ddl') THEN
         ALTER EXTENSION plpgsql DROP EVENT TRIGGER reeve_refuse_ddl;

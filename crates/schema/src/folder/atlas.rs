@@ -48,7 +48,7 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
 /// Verifies `atlas.sum`. Each line holds a cumulative hash of the names and contents of all files up to that one.
 fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<(), Error> {
     let mut listed = sum.text()?.lines().filter_map(|line| line.trim_end().rsplit_once(" h1:"));
-    // A checkout may have changed the line endings.
+    // Also hash the files with CRLF read as LF, because a Git checkout may have changed the line endings.
     let (mut exact, mut plain) = (Sha256::new(), Sha256::new());
     for file in files {
         exact.update(&file.path);

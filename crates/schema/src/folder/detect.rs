@@ -131,12 +131,12 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             None => {}
         }
         is_of_atlas |= ["checkpoint", "txmode"].iter().any(|name| atlas::directive(&file, name).is_some());
-        // The last two are what `sqlx migrate add` writes into a new file.
+        // `sqlx migrate add` writes the two `Add ...` comments into a new file.
         let comments =
             ["-- no-transaction", "-- Add migration script here", "-- Add up migration script here"];
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
     }
-    // Atlas also writes folders in the formats of other tools, which then run them.
+    // Atlas can also write folders in other tools' formats. Such a folder has an atlas.sum, but belongs to that tool.
     if is_of_atlas && !has_other_markers {
         return Ok(if stems.iter().any(is_half) { Layout::GolangMigrate } else { Layout::Atlas });
     }

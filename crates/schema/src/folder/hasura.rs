@@ -8,7 +8,8 @@ use crate::migration::misnamed;
 use crate::version_number::{leading_digits, number_and_title};
 use crate::{Error, Kind, Layout};
 
-/// Hasura's names begin with milliseconds since 1970. Diesel's have a date, of 14 digits or with dashes.
+/// Whether this is a Hasura up script. Hasura's folder names begin with 13 digits (milliseconds since 1970). That tells
+/// them from Diesel's, which begin with 14 digits or with a dashed date.
 pub(super) fn is_up(entry: &Entry) -> bool {
     let is_named = |(folder, rest): (&str, &str)| {
         leading_digits(folder).len() == 13 && ["up.sql", "up.yaml"].contains(&rest)

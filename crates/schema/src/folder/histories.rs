@@ -48,8 +48,10 @@ impl Folder {
         Ok(())
     }
 
-    /// Moves the versions that were already pushed to the front, in the channel's order, since histories grow
-    /// independently. A new version that sorts before a pushed version of the same history stays before it.
+    /// Moves the already pushed versions to the front, in the channel's order. Otherwise a new version of one history
+    /// would come before the pushed versions of the next history.
+    ///
+    /// A new version that sorts before a pushed version of its own history stays before that version.
     pub fn follow_order(&mut self, pushed: &[&str]) {
         if self.versions.iter().all(|one| one.history.is_none()) {
             return;

@@ -60,7 +60,7 @@ impl Entry {
     }
 }
 
-/// The files below `root` in the order of their paths, without hidden ones and without `except`, a canonical path.
+/// The files below `root`, sorted by path. Hidden files are skipped, and so is the canonical path `except`.
 pub(super) fn list(root: &Path, except: Option<&Path>) -> Result<Vec<Entry>, Error> {
     let is_excepted = |location: &Path| {
         except.is_some_and(|except| location.canonicalize().is_ok_and(|real| real == except))

@@ -97,7 +97,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
                 "put it inside",
             ));
         }
-        // versions.toml allows the same name twice; a channel does not.
+        // versions.toml allows duplicate names and a channel does not, so append the number to a duplicate.
         while name.is_empty() || !names.insert(name.clone()) {
             name = format!("{name}_{number}");
         }

@@ -23,7 +23,7 @@ use crate::{Error, File, Kind, Layout, Migration, notes, placeholders};
 const MANIFEST: &str = "versions.toml";
 const PRISMA_LOCK: &str = "migration_lock.toml";
 const WARNINGS_MAX: usize = 20;
-/// No seed has this name, because hidden files are not read.
+/// The name under which the bootstrap script is recorded. It cannot collide with a seed's, as hidden files are skipped.
 const BOOTSTRAP: &str = ".bootstrap";
 
 #[derive(Clone, Debug)]
@@ -113,7 +113,7 @@ struct Plan {
     layout: Layout,
     files: Vec<Planned>,
     squashed: Vec<Planned>,
-    /// Each `.sql.conf` file, by the path of its script and the folder that holds both.
+    /// The `.sql.conf` files. The key is the script's relative path and the script's folder on disk.
     flyway_settings: HashMap<(String, Option<PathBuf>), Entry>,
     manifest_channel: Option<String>,
     warnings: Vec<String>,
@@ -393,8 +393,8 @@ fn is_cut_short(dump: &File) -> bool {
         && memchr::memmem::rfind(&dump.bytes, b"-- PostgreSQL database dump complete").is_none()
 }
 
-/// Whether a down script is still the comment that Hasura, sqlx or Diesel generated. Running it would count as a
-/// rollback, and the next rollout would apply the version a second time.
+/// Whether a down script holds only the placeholder comment that Hasura, sqlx or Diesel generated. Such a script is
+/// ignored. It would undo nothing but count as a rollback, so the next rollout would apply the version a second time.
 fn is_unwritten(down: &crate::File) -> bool {
     let generated = [
         "Could not auto-generate a down migration",

@@ -17,7 +17,7 @@ const CODE_EXTENSIONS: &[&str] = &[
     "php", "ps1", "py", "rb", "rs", "scala", "sh", "ts",
 ];
 
-/// Flyway runs these callbacks during a successful `flyway migrate`, and Reeve cannot.
+/// Callbacks that Flyway runs during a successful `flyway migrate`, but that Reeve does not support.
 const REFUSED_CALLBACKS: &[&str] = &[
     "afterEachMigrateStatement",
     "beforeConnect",
@@ -235,8 +235,8 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
     problems.finish()
 }
 
-/// Whether this is an old first `_init.sql` file. Supabase neither runs nor records it, so an imported database would
-/// seem to lack it.
+/// Whether this is the folder's first file, is named `_init.sql`, and is dated before 9 December 2021. Supabase neither
+/// runs nor records such a file. If Reeve kept it, an imported database would seem to lack that migration.
 fn is_old_supabase_init(entry: &Entry, entries: &[Entry]) -> bool {
     let time = leading_digits(&entry.path);
     time.len() == 14
@@ -270,7 +270,8 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     Ok(())
 }
 
-/// The dump is the file without a number, or else the first. The others follow it as in the numbered layout.
+/// Plans a dump that is followed by numbered versions. The dump is the file without a number or, if all files are
+/// numbered, the first one.
 fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Result<(), Error> {
     let mut unnumbered = files.iter().filter(|entry| leading_digits(entry.name()).is_empty());
     let dump = unnumbered.next();

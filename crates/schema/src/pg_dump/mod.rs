@@ -1,7 +1,7 @@
 //! Parses the header and the table of contents of pg_dump's archives. [`Blocks`] decodes a custom archive's data.
 //!
-//! The layout is that of `ReadHead` and `ReadToc` in PostgreSQL's `pg_backup_archiver.c`. Texts stay bytes, because the
-//! first entry names their encoding.
+//! The layout is that of `ReadHead` and `ReadToc` in PostgreSQL's `pg_backup_archiver.c`. Strings are kept as bytes,
+//! because their encoding is not known until the first entry has been read.
 
 mod blocks;
 
@@ -86,7 +86,7 @@ impl Header {
     /// `is_custom`: the source must be a custom archive. Otherwise it is a `toc.dat`.
     pub fn read(source: &mut dyn Read, is_custom: bool) -> Result<Header, Error> {
         let start: [u8; 11] = array(source)?;
-        // After the version: its revision, and the size of an integer.
+        // The bytes after the magic: major version, minor version, revision, integer size, offset size, format.
         let Some(&[major, version, _, 4, offset_bytes, format]) = start.strip_prefix(b"PGDMP") else {
             return Err(Error::NotAnArchive);
         };
@@ -107,7 +107,7 @@ impl Header {
                 _ => return Err(Error::Damaged),
             },
         };
-        // The time of the dump, the database's name, and the versions of the server and of pg_dump.
+        // Skip the time of the dump (7 integers), the database's name, and the versions of the server and of pg_dump.
         for _ in 0..7 {
             int(source)?;
         }

@@ -209,7 +209,8 @@ fn escape_string(rest: &[u8], open: usize) -> Option<usize> {
     }
 }
 
-/// A string continues, with its escapes, if the next quote is on a later line and only space and comments precede it.
+/// If a string continues on a later line, the length of the gap up to and including the next opening quote. The gap
+/// must contain a line break, and otherwise only white space and `--` comments.
 fn continuation(rest: &[u8]) -> Option<usize> {
     let (mut at, mut has_newline) = (0, false);
     loop {

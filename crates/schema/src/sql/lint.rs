@@ -13,7 +13,7 @@ use super::units::qualified_name;
 use super::{Script, Statement, squawk};
 use crate::File;
 
-/// Longer statements hold bulk data, which no rule applies to.
+/// A longer statement that is not DDL is assumed to be bulk data, and is not checked.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// What a statement does to a database that is in use.
@@ -214,7 +214,7 @@ fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static s
     }
 }
 
-/// A column may be called `serial` too, and is then preceded by ADD or COLUMN.
+/// Whether a serial type is used. `serial` after ADD or COLUMN is a column's name, not a type.
 fn has_serial_type(words: KeywordMatcher<'_>) -> bool {
     words.0.windows(2).any(|pair| {
         ["serial", "bigserial", "smallserial"].iter().any(|name| pair[1].is(name))

@@ -46,7 +46,7 @@ pub struct Script {
 pub struct Statement {
     /// The line of the first character of `sql`, in the file.
     pub line: u32,
-    /// As written, without the comments before it and the semicolon.
+    /// The text as written, without leading comments and without the final semicolon.
     pub sql: String,
     pub action: Action,
     /// The path of the callback file, if the statement was added to this script from a callback.
@@ -173,7 +173,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
     Ok(Script { role_notes, ..script })
 }
 
-/// Returns `None` for a malformed statement too, which PostgreSQL then reports.
+/// Parses `CREATE EXTENSION`. A malformed statement gives `None`, so it is sent unchanged and PostgreSQL reports it.
 fn extension(words: KeywordMatcher<'_>) -> Option<Extension> {
     let (name, rest) = words.after(&["create", "extension"])?.skip(&["if", "not", "exists"]).value()?;
     let mut extension = Extension { name, schema: None, version: None, cascade: false };

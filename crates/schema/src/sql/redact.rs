@@ -37,7 +37,7 @@ pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
     out.trim().to_owned()
 }
 
-/// White space counts as a comment, and the prefix of a quote as a word.
+/// The first token. White space is returned as a comment, and a prefix such as the E of E'…' as a separate word.
 fn first_token(sql: &str) -> (Class, &str) {
     let mut lexer = Lexer::new(sql);
     // Lex `0xFF` and `$1` as single tokens.

@@ -38,7 +38,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
         let start = clip(statement.sql, 400).split_whitespace().collect::<Vec<_>>().join(" ");
         Err(Error::at(path, statement.line, format!("\"{}\" {what}", clip(&start, 70)), advice))
     };
-    // These two closures do not quote the statement, which may hold a password or a connection string.
+    // Unlike `refuse`, this does not quote the statement, which may hold a password or a connection string.
     let refuse_command = |command: &str, advice: &str| {
         Err(Error::at(
             path,
@@ -100,7 +100,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
 pub(super) fn is_for_supabase_role(words: KeywordMatcher<'_>) -> bool {
     let is_privilege = words.after_any(&["grant", "revoke"]).is_some() && words.has(&["on"]);
     let is_default = words.starts(&["alter", "default", "privileges"]);
-    // ALTER TABLE may list other actions with it.
+    // A comma means that ALTER TABLE has further actions, which must not be skipped.
     let is_owner = words.starts(&["alter"]) && words.has(&["owner", "to"]) && !words.has(&[","]);
     (is_privilege || is_default || is_owner)
         && foreign_role(words, &RoleMap::default()).is_some_and(|(_, role)| is_of_supabase(&role))

@@ -1,6 +1,7 @@
 //! Replaces the role names in a statement with the tenant's own roles, also inside a `DO` block.
 //!
-//! A function's body is left alone: it is stored, and in a copy of the tenant it would name the original's roles.
+//! A function's body is not rewritten. The body is stored in the database, so a copy of the tenant would keep the role
+//! names of the original tenant.
 
 use std::ops::Range;
 
@@ -25,7 +26,7 @@ pub struct Mapped {
     pub sql: String,
     /// The names that the map lacks.
     pub unknown: Vec<String>,
-    /// The roles that it grants something to.
+    /// The roles that the statement grants privileges to.
     pub grantees: Vec<Role>,
     pub notes: Vec<RoleNote>,
 }
@@ -33,7 +34,7 @@ pub struct Mapped {
 /// A reason why a statement's effect differs from what is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleNote {
-    /// It creates or changes a role, or grants a role or a database.
+    /// The statement is skipped, because it creates or changes a role, or grants membership or database privileges.
     Skipped,
     /// It lets the application or the reader create objects.
     GrantsCreate,
@@ -45,7 +46,7 @@ pub enum RoleNote {
     RevokesColumn,
     /// It compares a role with this mapped name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// A view or a function would run with more privileges than its stated owner, which is this role.
+    /// A view or function is assigned to this role, but the owner role owns it instead. It runs with more privileges.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),
@@ -56,7 +57,7 @@ pub fn map_roles(sql: &str, roles: &RoleMap) -> Mapped {
     let mut sql = mapper.text(sql, 0);
     mapper.found.notes.extend(name_in_text(&sql, roles));
     if mapper.gives_ownership {
-        // PostgreSQL requires that a new owner may create objects in the schema.
+        // PostgreSQL requires a new owner to have CREATE on the schema, so grant it for this statement only.
         sql = format!("{}; {sql}\n; {}", on_schemas("GRANT", "TO"), on_schemas("REVOKE", "FROM"));
     }
     Mapped { sql, ..mapper.found }

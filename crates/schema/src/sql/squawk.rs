@@ -1,4 +1,4 @@
-//! Runs Squawk on input of bounded size. Its parser recurses for each operator and parenthesis, without a limit.
+//! Runs the Squawk linter. The input's size is limited, because Squawk's parser recurses without a limit of its own.
 
 use std::collections::BTreeSet;
 use std::thread;

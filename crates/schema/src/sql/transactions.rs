@@ -23,7 +23,7 @@ pub(super) struct Transactions {
     needs_autocommit: bool,
     /// Enum values that the script adds. They cannot be used before they are committed.
     new_labels: HashSet<String>,
-    /// A later statement seems to use one of them.
+    /// A later statement seems to use one of `new_labels`.
     uses_new_label: bool,
     /// A statement would fail or have no effect outside a transaction.
     expects_transaction: bool,

@@ -4,7 +4,7 @@ use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use super::{Script, Statement};
 
-/// Tokens that decide what kind of statement it is.
+/// How many leading tokens are read to classify a statement.
 const LEADING_WORDS: usize = 24;
 
 /// One statement, or one `BEGIN ... COMMIT` block of the script.

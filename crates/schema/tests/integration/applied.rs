@@ -38,8 +38,8 @@ fn check(found: Result<std::collections::BTreeSet<u32>, Mismatch>, expected: &st
 fn a_history_is_read_by_its_tools_rules() {
     use Layout::*;
     let (numbered, flyway, from_b2) = ("1_a 2_b 3_c", "V1__a V2__b V3__c", "B2__all V3__c");
-    // The second field lists the channel's versions. After a slash come its baseline and the number of versions that
-    // the baseline replaces.
+    // The second field lists the channel's versions. A slash is followed by the name of the channel's baseline, and by
+    // how many versions that baseline replaces.
     let cases = [
         (Prisma, "a c b", "a b c", "[1, 2, 3]"),
         (Prisma, "a b c", "a c", "[1, 3]"),
@@ -124,7 +124,7 @@ fn a_drizzle_row_is_matched_by_its_hash_or_its_time() {
         ("10 99".to_owned(), "it has 99, which"),
         // Two processes recorded the same file. The second row does not stand for b, which has the same time.
         (format!("10 10 20:applied:{c} 20:applied:{c}"), "[1, 3]"),
-        // It ran again after it was given a later time.
+        // Drizzle ran c again after c was given a later time.
         (format!("10 15:applied:{c} 20:applied:{c}"), "[1, 3]"),
     ];
     for (history, expected) in cases {

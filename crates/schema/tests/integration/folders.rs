@@ -204,7 +204,7 @@ fn seeds_are_in_natural_order_and_are_not_migrations() {
 
 #[test]
 fn limits_are_checked_before_files_are_read() {
-    // The files are sparse. Reading one would refuse it for its NUL bytes instead.
+    // The files are sparse. If one were read, the error would be about its NUL bytes and not about a limit.
     let refused = |sizes: &[u64], expected| {
         let root = folder_with(&[]);
         for (size, number) in sizes.iter().zip(1..) {

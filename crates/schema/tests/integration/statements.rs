@@ -152,7 +152,7 @@ fn a_script_that_steps_out_of_its_tools_transaction_is_committed() {
 
 #[test]
 fn markers_divide_a_file_into_up_and_down() {
-    // Each half is its statements, and whether it runs in a transaction.
+    // `up` and `down` each give the expected statements, and whether they run in a transaction.
     for (layout, text, up, down) in [
         (Layout::Dbmate, "-- c\n--migrate:up\nA;\n-- migrate:down\nB;", ("A", true), ("B", true)),
         (Layout::Dbmate, "-- migrate:up transaction:false\nA\n-- migrate:down\n", ("A", false), ("", true)),

@@ -32,7 +32,7 @@ pub struct Jump {
 }
 
 impl Jump {
-    /// The name of the restore point that records it in the WAL.
+    /// The name of the restore point that records this jump in the WAL.
     pub fn restore_point(self) -> String {
         format!("{RESTORE_POINT}{} {}", self.from, self.to)
     }
@@ -71,7 +71,7 @@ pub async fn read_segment(
             }
         }
     }
-    // It exits with 1 where a record continues in the next segment.
+    // `pg_waldump` exits with 1 if the last record continues in the next segment.
     match child.wait().await? {
         status if matches!(status.code(), Some(0 | 1)) => Ok(()),
         status => Err(io::Error::other(format!("pg_waldump failed ({status})"))),
@@ -105,18 +105,19 @@ pub struct Check {
     target: i64,
     stop_lsn: u64,
     last_replayed: Option<i64>,
-    /// The latest time since the clock was last set back.
+    /// The latest transaction time since the clock was last set back.
     peak: Option<i64>,
-    /// When the clock passed the target, unless it has been set back since.
+    /// The first transaction time after the target. Cleared when the clock is set back.
     passed: Option<i64>,
-    /// The number of segments started since `passed`.
+    /// The number of segments that have been read since `passed` was set.
     segments: u64,
-    /// The jump that set the clock back, unless the clock has passed the target since.
+    /// The jump that set the clock back. Cleared when the clock passes the target again.
     set_back: Option<Jump>,
     skipped: Option<Skipped>,
     /// The jumps near the target.
     jumps: Vec<Jump>,
-    /// Whether a transaction was prepared. `pg_waldump` prints its name unescaped, so the name could imitate a record.
+    /// Whether a prepared transaction was seen. `pg_waldump` prints the name of such a transaction unescaped, so the
+    /// name could imitate a record. The records then cannot be trusted to extend the replay.
     has_prepared: bool,
 }
 
@@ -155,8 +156,8 @@ impl Check {
 
     /// The position of the last transaction to include, if replay should continue.
     ///
-    /// Replay continues only if every skipped transaction is dated after the last replayed one. A restore to an earlier
-    /// time can then still stop where this one did.
+    /// Replay continues only if every skipped transaction is dated after the last replayed one. The user can then still
+    /// exclude the additional transactions, by restoring to a time just before the earliest skipped one.
     pub fn replay_to(&self) -> Option<u64> {
         let skipped = self.skipped.filter(|_| !self.has_prepared)?;
         let is_in_order = self.last_replayed.is_none_or(|last| last < skipped.earliest);
@@ -266,7 +267,7 @@ mod tests {
             (&[90, 101, 99, 102], None, ""),
             (&[90, 692, 95, 99, 101, 100], Some(3), "to include 2 dated"),
             (&[90, 692, 93, 694, 95, 101], Some(4), "1970-01-01T00:01:32.999999Z"),
-            // The target occurs twice.
+            // The clock passes the target twice.
             (&[90, 120, 60, 99, 101], None, "without 2 later ones"),
             (&[90, 692, 110], None, "up to 582 s older or newer"),
             (&[90, 30, 101], None, "up to 60 s older or newer"),

@@ -17,7 +17,7 @@ const PARTS_IN_FLIGHT: usize = 2;
 
 /// The same tenant's backups in a second store.
 pub(super) struct Fallback {
-    /// Opened when it is first needed, so that a copy that is down delays nothing.
+    /// Opened on first use, so that an unreachable second store does not delay reads from the first.
     repository: Shared<BoxFuture<'static, Result<Repository, StoreError>>>,
     /// The error that caused the first fallback. Once it is set, reads try the copy first.
     cause: OnceLock<StoreError>,
@@ -81,8 +81,8 @@ impl Repository {
             return Ok(());
         }
         let copied = self.copy_objects(backup, to).await;
-        // Expiry deletes the original, then the copy. If the backup expired during the copy, delete the new objects
-        // here, because nothing else would.
+        // Expiry deletes the original backup first, and its copy second. If the backup expired while it was being
+        // copied, expiry may have missed the new objects, so delete them here.
         let name = self.name(backup, KIND);
         if get(&self.store, &name).await?.is_none() {
             delete(&to.store, &to.tenant, backup).await?;

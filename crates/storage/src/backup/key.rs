@@ -55,8 +55,8 @@ pub async fn read_ring(store: &Store, wal_key: u64) -> Result<Option<bytes::Byte
     get(store, &ring_name(wal_key)).await
 }
 
-/// Writes the key ring. Each WAL key has its own object, so that a registry restored without that key does not
-/// overwrite the ring.
+/// Writes the key ring to the object that is named after `wal_key`. If all WAL keys shared one object, a registry
+/// restored from an older backup would overwrite it with a ring that lacks the newer keys.
 pub async fn write_ring(store: &Store, wal_key: u64, ring: &[u8]) -> Result<(), StoreError> {
     put(store, &ring_name(wal_key), ring.to_vec()).await
 }

@@ -14,7 +14,7 @@ pub(super) const KIND: &str = "manifest";
 pub struct Manifest {
     /// The tenant's slug when the backup was taken.
     pub slug: String,
-    /// The backup holds what was committed by then, in microseconds since the Unix epoch.
+    /// The backup holds what was committed up to this time, in microseconds since the Unix epoch.
     pub data_time_micros: i64,
     /// The backup was made from the WAL archive for a restore, and does not count as the latest backup.
     pub is_point_in_time: bool,
@@ -30,7 +30,7 @@ pub struct Manifest {
     /// What a backup from the WAL archive lacks, or may lack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// For the first backup of an online move: where its replication slot begins.
+    /// For the first backup of an online move: the WAL position at which the move's replication slot begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot_lsn: Option<u64>,
 }
@@ -49,15 +49,15 @@ pub struct Contents {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// With its kind, such as `index public.visit_day`.
+    /// The object's kind and name, such as `index public.visit_day`.
     pub name: String,
-    /// A hash that is the same in every version of PostgreSQL.
+    /// A hash of the object's structure, which is the same in every version of PostgreSQL.
     pub structure: String,
-    /// A hash of its expressions, as this major version renders them.
+    /// A hash of the object's expressions, as the source's major version of PostgreSQL prints them.
     pub text: String,
 }
 
-/// The rows of a table, of all partitions of one, or of a materialized view.
+/// The rows of a table, of a partitioned table with all its partitions, or of a materialized view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowSet {
     /// With its schema, quoted for SQL.

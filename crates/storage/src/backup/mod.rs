@@ -96,7 +96,8 @@ pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), Sto
     delete_folder(store, &folder).await
 }
 
-/// The error for an object that should exist. An empty store more likely means a wrong location than a damaged backup.
+/// The error for a missing object that should exist. If the whole store is empty, the error blames the store's location
+/// and does not report the backup as damaged.
 pub async fn missing(store: &Store, what: &str) -> StoreError {
     match tenants(store).await {
         Ok(tenants) if tenants.is_empty() => empty("backups"),
@@ -105,7 +106,7 @@ pub async fn missing(store: &Store, what: &str) -> StoreError {
     }
 }
 
-/// For a store that should hold backups: fails if it is a folder without any.
+/// Fails if the store is a folder without any backups. Call it only for a store that should hold some.
 pub fn check_mounted(store: &Store) -> Result<(), StoreError> {
     match store.folder() {
         Some(folder) if !folder.join(ROOT).exists() => Err(empty("backups")),

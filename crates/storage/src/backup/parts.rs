@@ -18,7 +18,7 @@ const ZSTD_LEVEL: i32 = 3;
 /// The parts that one attempt has written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
-    /// Random, so that two attempts never write the same object.
+    /// The attempt's id. It is random, so that two attempts never write the same object.
     pub attempt: String,
     pub count: u64,
     pub dump_bytes: u64,
@@ -81,7 +81,7 @@ impl Repository {
         fetches.buffered(PARTS_IN_FLIGHT).boxed()
     }
 
-    /// Reads and authenticates every part. `advance` is called with the bytes of the dump that each holds.
+    /// Reads and authenticates every part. `advance` is called with each part's uncompressed size.
     pub async fn verify(&self, backup: &str, parts: &Parts, advance: impl Fn(u64)) -> Result<(), StoreError> {
         let mut dump = self.read(backup, parts);
         while let Some(part) = dump.try_next().await? {

@@ -13,7 +13,7 @@ use super::error::{Reason, StoreError};
 use super::instance_role;
 use super::settings::{Inline, S3Settings};
 
-/// A key is a few dozen characters.
+/// The maximum number of bytes read from a key file.
 const KEY_BYTES_MAX: u64 = 4 << 10;
 
 /// The keys for an AWS service other than S3.
@@ -41,7 +41,7 @@ pub(super) fn provider(
     })))
 }
 
-/// Read each time a store is opened, so that new keys need no restart.
+/// Access keys. They are read each time a store is opened, so that changing them needs no restart.
 struct Keys {
     access: Zeroizing<String>,
     secret: Zeroizing<String>,

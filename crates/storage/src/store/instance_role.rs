@@ -22,7 +22,7 @@ const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const RELATIVE_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
 const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const HEADER_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-/// The agents of ECS and of EKS Pod Identity, which use plain HTTP.
+/// The addresses of the credential agents of ECS and of EKS Pod Identity. They use plain HTTP.
 const CONTAINER_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]"];
 
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -31,7 +31,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
-/// Whether the environment has no access key, and names the role of a pod or a container.
+/// Whether the environment configures the role of a pod or a container, and has no access key.
 pub(super) fn is_in_environment() -> bool {
     variable("AWS_ACCESS_KEY_ID").is_none()
         && [TOKEN_FILE, RELATIVE_URI, FULL_URI].into_iter().any(|name| variable(name).is_some())
@@ -56,7 +56,7 @@ fn provider_in(
     } else {
         (instance(settings), "backup.s3.metadata_endpoint", "the metadata service")
     };
-    // `object_store` exposes its provider only through a store.
+    // `object_store` exposes its credential provider only through a store, so build a store to get the provider.
     let store = builder
         .map_err(|why| StoreError::new(Reason::Settings, format!("{setting}: {why}")))?
         .with_bucket_name(bucket)
@@ -120,7 +120,8 @@ fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
     }
 }
 
-/// Reports failures as missing credentials, so that the operator does not suspect the store.
+/// Wraps a credential provider. It reports the provider's failures as missing credentials, so that the operator does
+/// not suspect the store.
 #[derive(Debug)]
 struct InstanceRole {
     keys: AwsCredentialProvider,

@@ -26,7 +26,7 @@ pub enum ObjectLock {
 pub enum Put {
     /// The object holds the given bytes, written by this call or an earlier one.
     Stored,
-    /// An object of this name already exists with the different content given here. It was not changed.
+    /// An object of this name already exists with different content, which is returned. The object was not changed.
     Conflict(Bytes),
 }
 
@@ -83,7 +83,7 @@ fn classify(status: u16, page: &str) -> Result<ObjectLock, StoreError> {
         200 if xml::text(page, "ObjectLockEnabled").as_deref() == Some("Enabled") => Ok(ObjectLock::Locked),
         200 if !xml::elements(page, "ObjectLockConfiguration").is_empty() => Ok(ObjectLock::NotLocked),
         _ if has_code("ObjectLockConfigurationNotFoundError") => Ok(ObjectLock::NotLocked),
-        // A server that does not know the request may answer with a listing.
+        // A server that does not support this request may respond with 200 and a listing of the bucket.
         200 | 405 | 501 => Ok(ObjectLock::NotChecked),
         _ if has_code("AccessDenied") || has_code("NotImplemented") => Ok(ObjectLock::NotChecked),
         _ => Err(StoreError::of_page(status, page)),

@@ -133,7 +133,7 @@ impl Bucket {
     }
 }
 
-/// The server that requests go to. Without `path_style` the bucket is part of its name.
+/// The URL that requests go to. Without `path_style`, the bucket's name is part of the host name.
 fn server(bucket: &str, settings: &S3Settings) -> Result<Url, StoreError> {
     let wrong = |why| StoreError::new(Reason::Settings, format!("backup.s3.endpoint: {why}"));
     let mut url = match settings.endpoint.is_empty() {

@@ -32,7 +32,7 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// For the store.
+    /// Clients that trust `roots` and follow the environment's proxy settings.
     pub(super) fn new(server: Url, roots: &RootCertStore, timeout: Duration) -> Result<Transport, String> {
         let builder = || http_client::builder_trusting(&server, roots.clone(), timeout);
         let per_part = timeout.saturating_mul((PART_BYTES / BYTES_PER_TIMEOUT) as u32);
@@ -43,7 +43,7 @@ impl Transport {
         })
     }
 
-    /// For the instance metadata service, whose keys must not pass through a proxy.
+    /// A client that bypasses any proxy. It is for local credential services, whose responses contain keys.
     pub(super) fn direct(server: Url, timeout: Duration) -> Result<Transport, String> {
         let client = build(http_client::builder(&server, Path::new(""), timeout)?.no_proxy())?;
         Ok(Transport { requests: client.clone(), uploads: client, server })

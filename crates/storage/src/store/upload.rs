@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::error::{Reason, StoreError};
 
-/// S3 requires at least 5 MiB, and some stores require equal sizes.
+/// The size of a part. S3 requires at least 5 MiB, and some stores require parts of equal size.
 pub(super) const PART_BYTES: usize = 8 << 20;
 /// S3's limit.
 const PARTS_MAX: usize = 10_000;

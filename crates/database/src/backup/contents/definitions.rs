@@ -16,8 +16,8 @@ pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<
     read_edited(session, as_before_17, &[]).await
 }
 
-/// Like [`read`], but first replaces parts of the query, for a comparison that must ignore something. Such hashes are
-/// never stored.
+/// Like [`read`], but first applies the text replacements `edits` to the query, to leave something out of the hashes.
+/// The resulting hashes must not be stored.
 pub(crate) async fn read_edited(
     session: &mut PgConnection,
     as_before_17: bool,

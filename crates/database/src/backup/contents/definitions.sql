@@ -1,8 +1,8 @@
 -- Lists a tenant's objects as (name, hash of the structure, hash of the SQL text). It calls none of the tenant's code.
 --
 -- The structure is the same in every version of PostgreSQL. It includes the functions and operators that an expression
--- uses, so a name that is resolved differently shows there. The text is PostgreSQL's rendering of the expressions,
--- without the casts, aliases and parentheses that a dump and restore moves around.
+-- uses, so the structure changes if a name resolves to a different function or operator. The text is PostgreSQL's
+-- rendering of the expressions, without the casts, aliases and parentheses that a dump and restore can change.
 --
 -- Stored backups hold these hashes: see `contents::VERSION` before you change what goes into one.
 WITH members AS (
@@ -29,7 +29,8 @@ WITH members AS (
 ), columns AS (
     SELECT a.attrelid,
         string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
-            -- Since PostgreSQL 17, a partition has its parent's identity. $1: the source was older.
+            -- Since PostgreSQL 17, a partition inherits identity columns. Ignore them if the source was older, which
+            -- the parameter indicates.
             CASE WHEN $1::boolean AND current_setting('server_version_num')::integer >= 170000
                 AND a.attrelid IN (SELECT oid FROM relations WHERE relispartition) THEN '' ELSE a.attidentity::text END,
             a.attgenerated, a.atthasdef, nullif(a.attcollation, 0)::regcollation, u.names), ', ' ORDER BY a.attname) AS structure,
@@ -62,7 +63,8 @@ WITH members AS (
     FROM relations r LEFT JOIN columns c ON c.attrelid = r.oid
         LEFT JOIN pg_rewrite w ON w.ev_class = r.oid AND w.rulename = '_RETURN'
     UNION ALL
-    -- By itself, because a dump cannot keep it when a parent has gained a column.
+    -- A child table's column order is a separate entry, because a dump cannot preserve it after the parent has gained a
+    -- column.
     SELECT NULL, NULL, 'column order of ' || r.name, c.names, ''
     FROM relations r JOIN columns c ON c.attrelid = r.oid WHERE r.oid IN (SELECT inhrelid FROM pg_inherits)
     UNION ALL
@@ -76,7 +78,7 @@ WITH members AS (
         OR c.contypid <> 0 AND c.connamespace IN (SELECT oid FROM schemas)
             AND ('pg_type'::regclass::oid, c.contypid) NOT IN (TABLE members))
     UNION ALL
-    -- A dump leaves out what a failed CREATE INDEX CONCURRENTLY left.
+    -- Invalid indexes are skipped, because a dump omits them. A failed CREATE INDEX CONCURRENTLY leaves one behind.
     SELECT 'pg_class'::regclass::oid, i.indexrelid, 'index ' || i.indexrelid::regclass::text,
         concat_ws('|', r.name, i.indisunique, i.indnullsnotdistinct, i.indpred IS NULL, i.indnkeyatts,
             ARRAY(SELECT a.attname FROM unnest(i.indkey::int2[]) WITH ORDINALITY AS k (number, place)
@@ -89,7 +91,7 @@ WITH members AS (
     SELECT t.tableoid, t.oid, format('trigger %I on %s', t.tgname, r.name),
         concat_ws('|', t.tgtype, t.tgenabled, t.tgdeferrable, t.tginitdeferred, t.tgargs), pg_get_triggerdef(t.oid)
     FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
-        -- Those of a freeze or a quota; see agent_schema.rs.
+        -- Skip the triggers that the agent adds for a freeze or a quota. See agent_schema.rs.
         AND t.tgfoid NOT IN (SELECT objid FROM pg_depend d JOIN pg_extension e ON (e.tableoid, e.oid) = (d.refclassid, d.refobjid)
             WHERE e.extname = 'plpgsql' AND d.classid = 'pg_proc'::regclass AND d.deptype = 'e')
     UNION ALL

@@ -82,7 +82,7 @@ mod tests {
         assert_ne!(sum("1\ta\n1\ta\n", None), sum("2\tb\n2\tb\n", None));
     }
 
-    /// Stored backups hold such hashes.
+    /// Stored backups hold these hashes, so a change would make them fail verification.
     #[test]
     fn the_hash_of_a_row_never_changes() {
         assert_eq!(sum("1\tLan\n", None).digest().hash, "87fc0e3ff0bc2127c29789338d7c2301");

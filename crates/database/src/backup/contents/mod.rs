@@ -1,4 +1,4 @@
-//! What a backup records about its database, so that a load can be compared with it.
+//! What a backup records about its database, so that a restored copy can be compared with the original.
 
 pub mod definitions;
 pub(crate) mod hash;

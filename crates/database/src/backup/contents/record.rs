@@ -1,6 +1,7 @@
 //! Hashes a dump's rows while it streams to the store, and appends the computed rows that `pg_dump` leaves out.
 //!
-//! The appended blocks have ids that no entry has. `pg_restore` stops before them, so a backup stays an ordinary dump.
+//! The appended blocks have ids that are not in the table of contents. `pg_restore` stops before them, so it can still
+//! restore the backup.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub struct Recorded {
     large_objects: Digest,
 }
 
-/// Copies `dump` to `out`, without the triggers of a freeze or a quota.
+/// Copies `dump` to `out` and hashes its rows. The agent's freeze and quota triggers are left out.
 pub async fn pass_on(
     dump: ChildStdout,
     out: &mut DuplexStream,
@@ -85,8 +86,8 @@ async fn next_chunk((mut dump, out): Pipes<'_>) -> Result<Option<(Bytes, Pipes<'
     Ok(Some((chunk.freeze(), (dump, out))))
 }
 
-/// The position of each of the relation's columns in a partition's dumped rows. `None` if the column lists are
-/// identical.
+/// For each column of `relation`, its position in the rows of `entry`. A partition may order its columns differently
+/// from its parent. `None` if the order is the same.
 fn fields(entry: &Entry, relation: &Relation) -> Option<Vec<usize>> {
     let (_, dumped) = archive::copy_target(&entry.copy)?;
     let place = |column: &String| dumped.iter().position(|other| other == column);

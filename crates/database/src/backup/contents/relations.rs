@@ -1,8 +1,8 @@
 //! Lists the relations that hold a tenant's rows, and reads them as the dump role.
 //!
 //! A plain `COPY` runs none of the tenant's code, but it refuses materialized views and generated columns. A query can
-//! read those, but planning it simplifies the expressions of indexes and statistics, which can call a function. So a
-//! query is used only after [`Relation::can_be_queried`].
+//! read those. However, the planner simplifies the expressions of indexes and statistics, and so may call a tenant's
+//! function. A query is therefore used only if [`Relation::can_be_queried`] returns true.
 
 use std::ops::Range;
 
@@ -14,8 +14,8 @@ use crate::identifiers::quoted;
 const RELATIONS: &str = include_str!("relations.sql");
 
 /// Whether the names `$2` still refer to the relations `$1`, and planning a query on them cannot call a tenant's
-/// function. The dump role may execute such a function only if the tenant has granted it to PUBLIC, or on a shared
-/// server.
+/// function. Only functions that the dump role may execute count. Those are the ones granted to PUBLIC and, on a shared
+/// server, all of the tenant's functions.
 const IS_SAFE_TO_PLAN: &str = "
     SELECT NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::text[]) AS r (id, name) WHERE to_regclass(name) IS DISTINCT FROM id::oid)
     AND NOT EXISTS (
@@ -28,12 +28,13 @@ const IS_SAFE_TO_PLAN: &str = "
         WHERE f.prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('internal', 'c'))
             AND has_function_privilege(f.oid, 'EXECUTE'))";
 
-/// The first setting stops PostgreSQL from expanding a view that has taken a table's name. Minor versions from before
-/// August 2024 lack it.
+/// `restrict_nonsystem_relation_kind` stops PostgreSQL from expanding a view that has taken a table's name. It is set
+/// through `pg_settings`, because minor versions from before August 2024 lack it.
 const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
     WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
     SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";
-/// The planner wanted a function that the dump role may not call, or a view was emptied after the snapshot.
+/// The SQLSTATEs for a relation that cannot be queried: the planner needed a function that the dump role may not call,
+/// or a materialized view was emptied after the snapshot.
 const NOT_QUERYABLE: [&str; 2] = ["42501", "55000"];
 
 /// A table, a partitioned table with all its partitions, or a populated materialized view.
@@ -42,7 +43,7 @@ pub struct Relation {
     /// With its schema, quoted for SQL.
     pub name: String,
     pub(crate) is_view: bool,
-    /// It has values that a dump leaves out, and that could come out differently if they were computed again.
+    /// It has computed values that `pg_dump` leaves out, and that might differ if they were computed again.
     pub(crate) is_computed: bool,
     /// The OIDs of the relations that store the rows: this one, or its partitions.
     pub(crate) leaf_oids: Vec<i64>,
@@ -90,7 +91,8 @@ impl Relation {
         self.try_query(session).await
     }
 
-    /// Like [`Relation::can_be_queried`], in a `READ COMMITTED` transaction, which sees the current indexes itself.
+    /// Like [`Relation::can_be_queried`], for a `READ COMMITTED` transaction. Such a transaction sees the current
+    /// indexes, so it needs no second session.
     pub(crate) async fn can_be_queried_now(&self, session: &mut PgConnection) -> Result<bool, Error> {
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
         Ok(self.is_safe_to_plan(session, 0..self.leaf_oids.len()).await? && self.try_query(session).await?)

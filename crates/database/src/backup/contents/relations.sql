@@ -10,7 +10,8 @@ WITH members AS (
         array_agg(name ORDER BY oid) FILTER (WHERE relkind <> 'p') AS names
     FROM members GROUP BY root
 ), generated AS (
-    -- PostgreSQL's own functions give the same value again. The tenant can replace its own, or mislabel them.
+    -- can_change: a generated column uses a user-defined object. Built-in functions always give the same value again,
+    -- but a tenant can replace its own functions, or wrongly declare them immutable.
     SELECT m.root, array_agg(a.attname) AS names, array_agg(a.attname) FILTER (WHERE a.attgenerated <> 's') AS virtual,
         bool_or(a.attgenerated = 's' AND EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid) = (e.tableoid, e.oid)
             AND d.refclassid <> 'pg_class'::regclass AND d.refobjid >= 16384)) AS can_change

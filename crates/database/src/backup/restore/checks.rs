@@ -1,7 +1,7 @@
 //! Drops `CHECK` constraints before the rows are loaded, and adds them again afterwards.
 //!
-//! A dump creates them with their tables. But a constraint may read a table that is loaded later, or no longer hold for
-//! old rows.
+//! A dump creates these constraints together with their tables, before the rows. That can make a restore fail: a
+//! constraint may read a table that is loaded later, or may no longer hold for old rows.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +11,7 @@ use super::search_path::{SET_CATALOG_ONLY, SearchPath};
 use super::session::{Job, Rejection, attempt};
 use crate::error::Error;
 
-/// Parents come before their children, which cannot drop a constraint while they inherit it.
+/// Lists the constraints of parent tables first, because a child cannot drop a constraint while it still inherits it.
 const CHECKS: &str = "
     SELECT c.conname::text, format('constraint %I on %s', c.conname, o.name), n.nspname::text, c.contypid <> 0,
         format('ALTER %s %s DROP CONSTRAINT IF EXISTS %I', o.kind, o.name, c.conname),
@@ -34,8 +34,8 @@ struct Check {
 pub(super) struct Checks(Vec<Check>);
 
 impl Checks {
-    /// Drops every constraint that can be validated again later. PostgreSQL cannot validate a domain that is used
-    /// inside an array or a composite type.
+    /// Drops every constraint that can be added again later. A domain's constraint is kept if the domain is used inside
+    /// an array or a composite type, because PostgreSQL could not validate the constraint again.
     pub(super) async fn drop_all(session: &mut PgConnection, path: &SearchPath) -> Result<Checks, Error> {
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         let rows: Vec<(String, String, String, bool, String, String)> =
@@ -57,7 +57,8 @@ impl Checks {
         Ok(Checks(checks))
     }
 
-    /// Drops a constraint that was kept and has now rejected a row. Returns whether such a constraint was found.
+    /// Drops the constraint that rejected a row, if [`Checks::drop_all`] kept it. Returns whether the constraint is
+    /// known.
     pub(super) async fn drop_violated(
         &self,
         session: &mut PgConnection,

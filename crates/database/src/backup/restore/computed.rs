@@ -1,8 +1,8 @@
 //! Lets a load write the backup's rows into materialized views and generated columns, which plain SQL cannot do.
 //!
-//! A superuser edits the catalogs for the duration of the load. Only the loader reads and writes rows.
-//! - A generated column is an ordinary one meanwhile.
-//! - A materialized view selects from a staging table meanwhile, and is refreshed.
+//! A superuser edits the catalogs for the duration of the load, but reads and writes no rows. During the load, a
+//! generated column is an ordinary column. A materialized view's query is replaced by one that selects from a staging
+//! table. The rows are copied into that table, and the view is refreshed.
 
 use reeve_storage::backup::RowSet;
 use sqlx::PgConnection;
@@ -21,17 +21,20 @@ const FIND: &str = "SELECT oid::bigint, oid::regclass::text FROM pg_class \
 
 /// The SQL that changes the catalogs. Only a caller whose account is a superuser can supply it.
 pub struct CatalogEdits {
-    /// Makes the stored generated columns of the tables `$1` ordinary, and returns the transaction's id for each.
+    /// Turns the stored generated columns of the tables `$1` into ordinary columns. Returns one row per column, holding
+    /// the id of the transaction that changed it.
     pub make_ordinary: &'static str,
-    /// Undoes what the transaction `$1` did.
+    /// Turns the columns that the transaction `$1` changed back into generated columns.
     pub make_generated: &'static str,
     /// Builds the statements that set the `ev_action` of a materialized view, given by OID, to the result of a query.
     pub set_query: fn(i64, &str) -> String,
 }
 
 impl CatalogEdits {
-    /// The name of a staging table in `schema` that `role` can fill, and the statements that make a view select from it.
-    /// The superuser owns the table, so that its columns keep the view's types. All names are quoted.
+    /// Returns the name of a staging table in `schema`, and the statements that create it, let `role` fill it, and make
+    /// the materialized view select from it. All names must be quoted already.
+    ///
+    /// The superuser owns the table, so that `role` cannot change its columns to types other than the view's.
     pub(crate) fn stage_view(
         &self,
         schema: &str,
@@ -41,7 +44,8 @@ impl CatalogEdits {
     ) -> (String, Vec<Statement>) {
         let table = format!("{schema}.rows_{oid}");
         let statements = vec![
-            // Analyzing a range type can call the tenant's function, as the table's owner.
+            // Autovacuum is off, because analyzing a range type can call a tenant's function as the table's owner, a
+            // superuser.
             format!("CREATE UNLOGGED TABLE {table} (LIKE {name}) WITH (autovacuum_enabled = false)"),
             format!("GRANT USAGE ON SCHEMA {schema} TO {role}"),
             format!("GRANT SELECT, INSERT ON {table} TO {role}"),

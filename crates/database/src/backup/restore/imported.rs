@@ -1,8 +1,8 @@
 //! Gives an imported database its owners and privileges.
 //!
-//! If the dump grants something to a role that the channel maps to the application, the dump's grants apply. Otherwise
-//! those of the channel's files apply, so that a table which they make append-only is also append-only in an imported
-//! tenant.
+//! If the dump grants table privileges to a role that the channel maps to the application, the dump's grants apply.
+//! Otherwise the grants in the channel's migration files apply. For example, a table that those files make append-only
+//! is then also append-only in the imported tenant.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,8 @@ use crate::identifiers::quoted;
 use crate::schema::privileges;
 use crate::server::Server;
 
-/// Revokes the automatic grants, except on routines, because a dump's grants are relative to PostgreSQL's defaults.
+/// Revokes Reeve's automatic grants on relations and schemas. A dump's grants assume that only PostgreSQL's default
+/// privileges exist.
 const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
     SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm', 'S') \
     UNION ALL SELECT 'SCHEMA ' || oid::regnamespace FROM pg_namespace \
@@ -46,7 +47,8 @@ pub async fn prepare(
     session: &mut PgConnection,
     entries: &[Entry],
 ) -> Result<Grants, Error> {
-    // An export includes the comment that records its tenant's privileges, but not the privileges themselves.
+    // Reeve records in this comment which automatic grants it has made. An exported dump has the comment but not those
+    // grants, so remove the comment.
     attempt(session, format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL")).await?;
     privileges::prepare(server, session, tenant, setup).await?;
 
@@ -64,7 +66,8 @@ pub async fn prepare(
         entries.iter().filter_map(|entry| give_to_application(entry, setup, roles.clone())).collect();
     if dump_decides {
         statements.push(REVOKE_AUTOMATIC.to_owned());
-        // The owner role gets the schemas and materialized views that the application owned, so grant access to them.
+        // Schemas and materialized views that the application owned now belong to the owner role. Grant the application
+        // access to them.
         let owned = entries.iter().filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
         statements.extend(owned.filter_map(|entry| match entry.kind.as_str() {
             "SCHEMA" => Some(format!("GRANT USAGE ON SCHEMA {} TO {TENANT}", quoted(&entry.name))),
@@ -90,8 +93,8 @@ impl Grants {
         let Grants { dump_decides, ownership: mut statements, of_dump } = self;
         statements.extend(of_files);
         statements.extend(of_dump.into_iter().map(|one| {
-            // On the source, the application could call routines through PUBLIC. Here it has an automatic grant, so
-            // revoke that too.
+            // On the source, revoking a routine from PUBLIC also took it from the application. Here the application has
+            // an automatic grant as well, so revoke that too.
             let is_routine = one.sql.starts_with("REVOKE ALL ON FUNCTION")
                 || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
             match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
@@ -127,7 +130,8 @@ pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<St
     }
 }
 
-/// `None` for a statement that could only break an isolation rule, or take a schema from its owner.
+/// Reduces a grant on a schema to USAGE. Returns `None` for any other statement about a schema, for one about the
+/// database, and for default privileges for PUBLIC. Those could break an isolation rule or lock out the schema's owner.
 fn without_create(sql: &str) -> Option<String> {
     if sql.contains(" ON SCHEMA ") {
         return Some(sql.replacen("GRANT ALL ", "GRANT USAGE ", 1))

@@ -42,10 +42,12 @@ use crate::schema::{Channel, baseline, extensions};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Hosted databases often have this extension. It holds no data, so it is left out unless it is allowed.
+/// Hosted databases often have this extension. It holds no data, so it is silently skipped unless it is in
+/// `allowed_extensions`.
 const STATISTICS: &str = "pg_stat_statements";
 const DUPLICATE_SCHEMA: &str = "42P06";
-/// The settings that `pg_restore` uses. There is no lock timeout, because the two sessions wait for each other's locks.
+/// The settings that `pg_restore` uses. There is no lock timeout, because a restore runs in two sessions, which may
+/// have to wait for each other's locks.
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
@@ -58,24 +60,24 @@ const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR o
 pub struct Restore<'a> {
     pub server: &'a Server,
     pub tenant: &'a TenantId,
-    /// The extensions that a dump may create, though only a superuser can.
+    /// The superuser-only extensions that the agent creates on behalf of a dump.
     pub allowed_extensions: &'a [String],
     pub progress: &'a Progress,
     pub side: &'a SideDatabase<'a>,
     pub loader: &'a Loader<'a>,
-    /// The tenant's channel, if the dump is an upload. An upload's owners and privileges name another server's roles,
-    /// so they are restored as written only for a backup.
+    /// The tenant's channel if the dump was uploaded, and `None` for a backup. Only a backup's owners and privileges
+    /// are restored as written, because an upload names the roles of another server.
     pub upload_channel: Option<&'a Channel>,
     pub order: &'a LoadDatabase,
     /// The manifest's row sets, if it has any.
     pub row_sets: &'a [RowSet],
-    /// Without these edits, generated columns and materialized views are recomputed, and the comparison reports those
-    /// that differ.
+    /// Lets the restore write the backup's values into generated columns and materialized views. With `None`, those
+    /// values are recomputed, and the comparison reports any that differ.
     pub catalog_edits: Option<&'a CatalogEdits>,
     pub accepts_differences: bool,
 }
 
-/// What is still needed to analyze the database.
+/// The result of a restore, with what the caller needs to run `ANALYZE`.
 pub struct Restored {
     pub set_path: String,
     /// Statements to run after the analysis.
@@ -89,7 +91,7 @@ pub struct Restored {
 struct Script {
     entries: Vec<Entry>,
     path: SearchPath,
-    /// The entries whose rows come from the backup's own blocks.
+    /// The entries to skip, because their rows come from blocks that the backup appended to the dump.
     replaced: BTreeSet<i64>,
     /// Set if rows are masked.
     masking: Option<Plan>,
@@ -113,7 +115,7 @@ impl Restore<'_> {
         let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
         let sessions = &mut [first, second];
         if self.is_backup() && privileges::options(&entries).is_some() {
-            // A dump states privileges as changes to PostgreSQL's own defaults.
+            // Clear Reeve's default privileges, because the dump's grants assume PostgreSQL's own defaults.
             sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults())).execute(&mut sessions[0]).await?;
         }
         self.create_extensions(&mut sessions[0], &entries, differences).await?;
@@ -180,7 +182,8 @@ impl Restore<'_> {
         })
     }
 
-    /// Refuses a table with `FORCE ROW LEVEL SECURITY`. Neither the comparison nor a later backup could read it.
+    /// Refuses a table with `FORCE ROW LEVEL SECURITY`, unless the account can bypass row-level security. Neither the
+    /// comparison nor a later backup could read all its rows.
     fn refuse_forced_row_security(&self, entries: &[Entry]) -> Result<(), Error> {
         let enabled: BTreeSet<(&String, &String)> = entries
             .iter()
@@ -295,11 +298,12 @@ impl Restore<'_> {
         };
         self.server.in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()]).await?;
         if let Some(channel) = self.upload_channel {
-            // The client sends the history tables first if it can.
+            // Load the migration history first, so that a mismatch fails early. The client sends those tables first if
+            // it can.
             let history = script.history_blocks(&channel.setup);
             rows.load(archive, sessions, Some(history), differences).await?;
-            // Check the history only if nothing is missing so far. It could otherwise be incomplete, and the missing
-            // object is the more useful error.
+            // Check the history only if every table and row so far was restored. Otherwise the history may be
+            // incomplete, and the error about the missing object is more useful.
             if has_all_tables && differences.all().is_empty() {
                 baseline::read(&mut sessions[0], channel, self.order).await?;
             }
@@ -378,8 +382,8 @@ impl Script {
         self.of_phase(Phase::Rows).filter(|entry| entry.kind == "TABLE DATA").map(target).collect()
     }
 
-    /// Creates the definitions, without the tenant's schemas on the `search_path` where possible. A function in them
-    /// could be a closer match for a call than the built-in function that the source used.
+    /// Creates the definitions. Where possible, the tenant's schemas are kept off the `search_path`. Otherwise a call
+    /// that used a built-in function on the source could resolve to a tenant's function of the same name.
     async fn create_definitions(&self, session: &mut PgConnection) -> Result<Failed, Error> {
         let mut failed = Vec::new();
         for job in self.jobs(Phase::Definitions) {

@@ -15,14 +15,15 @@ pub(super) enum Phase {
     /// Sequences' values, triggers, rules and the like.
     AfterRows,
     ForeignKeys,
-    /// Policies name roles, and come late because they would hide rows from constraint validation.
+    /// Policies come late, because they would hide rows from constraint validation.
     Policies,
-    /// Privileges name roles.
+    /// Grants, revokes and default privileges.
     Privileges,
-    /// A refresh must see only what the policies allow.
+    /// Refreshes of materialized views. They follow the policies, because a refresh must see only the rows that the
+    /// policies allow.
     Refresh,
     Comments,
-    /// Settings of the dump itself, and what belongs to the server that it came from.
+    /// Not restored: the dump's own settings, and objects that are specific to the source server.
     Never,
 }
 
@@ -54,7 +55,8 @@ pub(super) fn phase(entry: &Entry) -> Phase {
     }
 }
 
-/// The entry's name as the comparison of definitions spells it, so that the object is not listed twice.
+/// The entry's object, named as in the comparison of definitions. A failed object is then reported once, and not again
+/// by the comparison.
 pub(super) fn object(entry: &Entry) -> String {
     let (kind, schema, name) = (entry.kind.to_lowercase(), &entry.schema, &entry.name);
     let prefix = if schema.is_empty() { String::new() } else { format!("{schema}.") };

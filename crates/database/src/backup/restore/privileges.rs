@@ -11,11 +11,11 @@ use crate::backup::differences::Differences;
 use crate::error::Error;
 use crate::identifiers::{Ident, quoted};
 
-/// The SQLSTATEs of a grant on an object that the tenant does not own, or with a role or an object that this server
-/// lacks.
+/// The SQLSTATEs for which a failed grant is ignored: the tenant does not own the object, or this server lacks the role
+/// or the object.
 const NOT_GRANTABLE: [&str; 5] = ["42501", "42704", "42883", "42P01", "3F000"];
 
-/// The kinds of entry that the logins' group role can own.
+/// The kinds of object that the tenant's group role can own. The application's logins are members of that role.
 pub(super) const OWNABLE: [&str; 6] = ["TABLE", "SEQUENCE", "VIEW", "FUNCTION", "PROCEDURE", "AGGREGATE"];
 /// Finds privileges that the tenant may grant but the isolation check refuses, with the statements that revoke them.
 const TOO_WIDE: &str = "
@@ -70,8 +70,8 @@ pub(super) async fn grant(
     Ok(())
 }
 
-/// The comment that [`crate::schema::privileges`] wrote, if the backup has it. Such a backup gets exactly its own
-/// privileges, and no automatic ones.
+/// The comment on the schema `_reeve` in which [`crate::schema::privileges`] records its options, if the backup has
+/// one. A backup with this comment is restored with exactly the privileges that it contains, and no automatic ones.
 pub fn options(entries: &[Entry]) -> Option<&str> {
     let is_it = |entry: &&Entry| {
         entry.kind == "COMMENT"
@@ -86,10 +86,11 @@ pub(super) fn names_reader(entries: &[Entry]) -> bool {
     options(entries).is_some_and(|comment| comment.contains("\"reader\": true"))
 }
 
-/// Row-level security applies to the logins' group role, so it matters whether that owns a view or a function.
+/// If the tenant's group role owned this object, returns SQL that gives the object back to that role. The owner matters
+/// because views and `SECURITY DEFINER` functions run with their owner's row-level security.
 ///
-/// A dump has no grants for an owner's implicit privileges. So the group gets `SELECT` on a materialized view that it
-/// owned, and [`crate::schema::privileges::grant`] then chooses the view's owner for this version of PostgreSQL.
+/// For a materialized view, the group only gets `SELECT`, which it had implicitly as the owner.
+/// [`crate::schema::privileges::grant`] later chooses the view's owner for this version of PostgreSQL.
 fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     TenantId::parse(&entry.owner).ok()?;
     let object = entry.drop.strip_prefix("DROP ")?.trim_end().strip_suffix(';')?;
@@ -105,8 +106,8 @@ fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     })
 }
 
-/// An entry's statements, without those that switch to the role that granted a privilege.
-/// Those for personal logins are left out too: in a clone they would name the original's roles.
+/// The statements of a privilege entry. Statements that switch to the grantor's role are left out. So are grants to
+/// personal logins, because in a clone they would name the roles of the original tenant.
 pub(super) fn grants(sql: &str, keeps_reader: bool) -> Vec<String> {
     let Ok(statements) = reeve_schema::split("the dump", sql) else {
         return vec![sql.to_owned()];

@@ -25,7 +25,8 @@ const BATCH_BYTES: usize = 4 << 20;
 /// PostgreSQL's own limit for a line of `COPY`.
 const ROW_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_BYTES: usize = 64 << 10;
-/// Enough splits to isolate about 500 bad rows in a table. After that, an entire batch with a bad row is left out.
+/// A rejected batch is split in halves until the bad rows are isolated. This many splits isolate about 500 bad rows per
+/// table. After that, a rejected batch is left out entirely.
 const SPLITS_MAX: u32 = 8_000;
 /// Also raised for a row that belongs in another partition.
 const CHECK_VIOLATION: &str = "23514";
@@ -168,7 +169,7 @@ impl Rows<'_> {
                     continue;
                 };
                 let ends = target.row_ends(rows);
-                // If it fails without rows too, the table is at fault.
+                // If an empty batch fails too, the fault is in the table and not in a row, so splitting would not help.
                 let can_split = ends.len() > 1 && self.insert(session, target, &[]).await?.is_none();
                 if can_split && target.splits.fetch_add(1, Ordering::Relaxed) < SPLITS_MAX {
                     let (front, back) = rows.split_at(ends[ends.len() / 2 - 1]);
@@ -224,7 +225,7 @@ impl Rows<'_> {
         copy.finish().await.err().map(|error| Rejection::of(error, &statement)).transpose()
     }
 
-    /// PostgreSQL converts the statements, and refuses bytes that are not valid.
+    /// Runs `INSERT` statements. PostgreSQL first converts them from the dump's encoding, and refuses invalid bytes.
     async fn execute(
         &self,
         session: &mut PgConnection,

@@ -1,4 +1,5 @@
-//! The `search_path` of a load. A dump names every object with its schema, but the body of a function need not.
+//! Chooses the `search_path` for a restore. A dump qualifies every name with its schema, but function bodies may
+//! contain unqualified names.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ const CURRENT: &str = "SELECT pg_catalog.current_schemas(false)::pg_catalog.text
 const ALL: &str = "SELECT nspname::text FROM pg_namespace \
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent', '_reeve_move') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
 
-/// The functions that rely on the session's path. Since PostgreSQL 17, index builds, refreshes and `ANALYZE` ignore
-/// that path.
+/// The functions that have no `search_path` of their own. Since PostgreSQL 17, index builds, refreshes and `ANALYZE`
+/// ignore the session's path, so such functions may fail there. Earlier versions return no rows.
 const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::text \
     FROM pg_proc f JOIN pg_namespace n ON n.oid = f.pronamespace JOIN pg_language l ON l.oid = f.prolang \
     WHERE current_setting('server_version_num')::integer >= 170000 AND l.lanname NOT IN ('internal', 'c') \
@@ -31,7 +32,8 @@ const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::tex
 pub(crate) struct SearchPath {
     /// The source database's path.
     first: Vec<String>,
-    /// Every schema, since a client may set a path of its own.
+    /// All schemas. They are appended because the application may have set its own path, which the dump does not
+    /// record.
     all: Vec<String>,
 }
 
@@ -72,7 +74,7 @@ impl SearchPath {
         Ok(SearchPath { first, all })
     }
 
-    /// The statement that sets it for an object in `schema`, which may be empty.
+    /// The `SET search_path` statement for an object in `schema`, which may be empty.
     pub(crate) fn set_for(&self, schema: &str) -> String {
         let mut seen = BTreeSet::from(["", "pg_catalog"]);
         let first = self.first.iter().map(String::as_str);

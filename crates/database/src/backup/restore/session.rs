@@ -22,7 +22,8 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    /// Fails if the connection or the server is at fault, so that the step is tried again.
+    /// Converts the error of a rejected statement. If the connection or the server is at fault instead, returns `Err`,
+    /// so that the whole step is retried.
     ///
     /// The reason may include names that occur in `definition`.
     pub fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
@@ -94,7 +95,7 @@ pub(super) async fn in_order(session: &mut PgConnection, jobs: Vec<Job>) -> Resu
     work(session, &Mutex::new(jobs.into())).await
 }
 
-/// Two jobs can deadlock. [`retry`] then runs the one that lost.
+/// Runs the jobs in two sessions. If two jobs deadlock, one is returned as failed, and [`retry`] runs it again.
 pub(super) async fn in_parallel(
     [first, second]: &mut [PgConnection; 2],
     jobs: Vec<Job>,
@@ -105,7 +106,8 @@ pub(super) async fn in_parallel(
     Ok(failed)
 }
 
-/// Retries failed jobs until none of them succeeds any more. A dump does not record what a function's body depends on.
+/// Retries the failed jobs until a pass makes no progress. A dump does not record what a function's body depends on, so
+/// a job may succeed only after a later one.
 pub(super) async fn retry(session: &mut PgConnection, mut failed: Failed) -> Result<Failed, Error> {
     loop {
         let count = failed.len();

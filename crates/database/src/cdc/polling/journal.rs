@@ -11,7 +11,7 @@ use crate::cdc::table::{SchemaChange, Table};
 /// The version of the stored format.
 pub(super) const VERSION: u32 = 1;
 
-/// What all streams of a tenant share. It is stored as JSON, in the comment on their publication.
+/// The polling state that all streams of a tenant share. It is stored as JSON, in the comment on their publication.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::cdc) struct Journal {
     pub(super) version: u32,
@@ -19,7 +19,8 @@ pub(in crate::cdc) struct Journal {
     pub(super) tables: BTreeMap<u32, Record>,
     /// The changes that a slot may still decode, oldest first.
     pub(super) entries: Vec<Entry>,
-    /// The server's timeline on which each stream last sent, by the name of its slot.
+    /// For each stream, the PostgreSQL timeline from which it last sent events. The key is the name of the stream's
+    /// slot.
     pub(super) timelines: BTreeMap<String, String>,
 }
 
@@ -45,8 +46,8 @@ pub(super) struct Entry {
     pub table: u32,
     /// The transaction that wrote this entry and its WAL marker.
     pub xid: u32,
-    /// An LSN after that transaction's commit. A second transaction sets it, and no snapshot of the table starts until
-    /// then.
+    /// An LSN after the commit of `xid`. A second transaction sets it. No snapshot of the table starts while it is
+    /// `None`.
     pub lsn: Option<u64>,
     change: SchemaChange,
 }
@@ -69,8 +70,8 @@ pub(in crate::cdc) enum Verdict<'a> {
 }
 
 impl Journal {
-    /// Replaces the records, and adds an entry without a transaction for each table that has changed, and for `unknown`.
-    /// Returns whether anything differs.
+    /// Replaces the records with `live`. Adds an entry for each table that has changed, and for the table `unknown`;
+    /// the caller fills in each entry's `xid`. Returns whether the journal has changed.
     pub(super) fn update(&mut self, mut live: BTreeMap<u32, Record>, unknown: Option<u32>) -> bool {
         let (known, count) = (&self.tables, self.entries.len());
         let ids: BTreeSet<u32> = known.keys().chain(live.keys()).copied().collect();
@@ -114,8 +115,9 @@ impl Journal {
     /// The verdict for a `Relation` message in the transaction that commits at `lsn`. The last poll must have seen that
     /// transaction.
     ///
-    /// The message has only column names, and masking rules match by name. So a masked row is sent only if no column
-    /// was renamed or dropped between that row and the last poll. Otherwise one column could have taken another's name.
+    /// The message identifies columns only by name, and masking rules match by name. After a rename or a drop, a column
+    /// could have another column's name, and get the wrong rule. So a masked row is sent only if no column was renamed
+    /// or dropped between that row and the last poll.
     pub(in crate::cdc) fn judge(&self, relation: &Relation, lsn: u64, is_masked: bool) -> Verdict<'_> {
         let is_later = |entry: &&Entry| entry.table == relation.id && entry.lsn.is_none_or(|end| end > lsn);
         let later: Vec<&Entry> = self.entries.iter().filter(is_later).collect();
@@ -215,7 +217,7 @@ mod tests {
         }
     }
 
-    /// The sink knows the first record, and each further one is the result of a poll.
+    /// A journal in which the first record is what the sink knows. Each further record is the result of one poll.
     fn journal(records: impl IntoIterator<Item = Record>) -> Journal {
         let mut journal = Journal::default();
         for (lsn, record) in (0..).step_by(10).zip(records) {
@@ -245,7 +247,8 @@ mod tests {
 
     #[test]
     fn a_masked_row_is_sent_only_if_no_column_can_have_taken_anothers_name() {
-        // The polls, the columns of a row between the first two, and the verdicts without and with masking.
+        // Each case: the columns at each poll, the columns of a row written between the first two polls, and the
+        // verdicts without and with masking.
         for (polls, row, expected) in [
             ("ka", "ka", ["Send", "Send"]),
             ("ka kab", "ka", ["Send", "Send"]),

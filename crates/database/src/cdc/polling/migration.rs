@@ -56,14 +56,17 @@ struct Published {
     is_full: bool,
 }
 
-/// Call while the tenant's migration role is enabled, before it runs `script`. `None`: the statements are not known,
-/// so all tables are taken out. The streams publish them and send them again once that role is disabled.
+/// Removes the tables that `script` puts at risk from the publication. With `None`, the statements are unknown, so it
+/// removes all tables.
+///
+/// Call it after the tenant's migration role is enabled and before the script runs. Once that role is disabled, the
+/// streams publish the tables again and resend them.
 pub async fn prepare(server: &Server, tenant: &TenantId, script: Option<&Script>) -> Result<(), Error> {
     if !is_used(server) || !objects::installed(server).await?.contains(tenant) {
         return Ok(());
     }
     let mut session = server.control(tenant.as_str()).await?;
-    // Waits for a table that a stream is publishing.
+    // This takes the polling lock, so it waits for any stream that is adding a table to the publication.
     begin(&mut session).await?;
     let rows: Vec<Row> = sqlx::query_as(PUBLISHED).fetch_all(&mut session).await?;
     let functions: Vec<(String, String)> = sqlx::query_as(FUNCTIONS).fetch_all(&mut session).await?;
@@ -90,7 +93,8 @@ pub(super) async fn is_running(session: &mut PgConnection) -> Result<bool, Error
     Ok(sqlx::query_scalar(IS_RUNNING).fetch_one(session).await?)
 }
 
-/// The statements that alter or drop something, and the bodies of such functions that the statements name.
+/// The statements that alter or drop something. For a statement that mentions one of `functions`, also that function's
+/// body.
 fn relevant<'a>(statements: impl Iterator<Item = &'a str>, functions: &[(String, String)]) -> Vec<Words> {
     let mut found = Vec::new();
     for statement in statements.map(Words::of) {
@@ -113,13 +117,13 @@ impl Published {
     fn is_at_risk_from(&self, statement: &Words) -> bool {
         let any = |phrases: &[&str]| phrases.iter().any(|phrase| statement.has(phrase));
         let changes_kind = any(&["set unlogged", "replica identity", "set expression"])
-            // PostgreSQL 18 refuses updates in such a table.
+            // PostgreSQL 18 refuses updates in a published table with REPLICA IDENTITY FULL and a generated column.
             || self.is_full && any(&["generated"]);
         let drops = |name: &String| statement.has(&format!("drop {name}"));
         let drops_key = self.key.iter().any(drops);
         let is_named = statement.has(&self.name);
 
-        // A later statement could reach it by another name.
+        // A later statement could alter the table through its new parent, without naming the table.
         let gets_another_name = is_named && any(&["attach partition", "inherit"]);
         let is_altered = (is_named || self.parents.iter().any(|name| statement.has(name)))
             && (changes_kind || drops_key || any(&["rename"]));

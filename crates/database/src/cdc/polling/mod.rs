@@ -3,8 +3,9 @@
 //! ```text
 //! poll ─► journal, in the publication's comment ─► a marker in the WAL for each change ─► schema_change, and a resend
 //! ```
-//! A poll runs later than the statement that changed a table, so the rows in between need a guard. At each `Relation`
-//! message the stream polls, and the journal decides whether the rows are sent. Skipped rows are covered by the resend.
+//! A poll detects a schema change only some time after it happened, so rows written in between must be checked. The
+//! stream polls at each `Relation` message, and the journal decides whether the following rows are sent. If they are
+//! skipped, the whole table is sent again later.
 //!
 //! The publication is the only object that polling creates. A table is added just before its snapshot, and removed when
 //! being published could make a statement fail; see `migration`. Nothing here runs a tenant's code.
@@ -36,9 +37,10 @@ pub(crate) const PUBLICATION: &str = "reeve_cdc_tables";
 pub(super) const MARKER: &str = "reeve_cdc";
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
-/// With many tables, the pause after a poll is this many times as long as the poll.
+/// The pause after a poll is at least this many times the poll's duration, which limits the load with many tables.
 const PAUSE_FACTOR: u32 = 20;
-/// A commit can be decoded before other sessions see it, while it waits for a synchronous standby.
+/// The pause before polling again for a transaction that is not visible yet. A commit can be decoded while it still
+/// waits for a synchronous standby, before other sessions see it.
 const VISIBLE_POLL: Duration = Duration::from_millis(100);
 const DUPLICATE_OBJECT: &str = "42710";
 /// The SQLSTATEs for a table, a schema or a publication membership that no longer exists.
@@ -60,8 +62,8 @@ const SLOTS: &str = "SELECT slot_name::text, (restart_lsn - '0/0')::bigint FROM 
 const WRITE_MARKERS: &str = "SELECT pg_current_xact_id()::text::bigint, count(pg_logical_emit_message(true, $1, id)) \
     FROM unnest($2::text[]) AS id";
 const END_OF_WAL: &str = "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint";
-/// Whether the server predates a fix. Without it, a transaction that is open while a table is published can cause later
-/// changes to that table to be missed.
+/// Whether the server has a bug that was fixed in 15.13, 16.9 and 17.5. If a transaction is open while a table is added
+/// to a publication, later changes to that table can be missed.
 const NEEDS_WRITERS_GONE: &str = "SELECT version % 10000 < CASE version / 10000 WHEN 15 THEN 13 WHEN 16 THEN 9 \
     WHEN 17 THEN 5 ELSE 0 END FROM CAST(current_setting('server_version_num') AS integer) AS version";
 
@@ -170,7 +172,7 @@ pub async fn set_timeline(
     poll(server, session, note).await.map(drop)
 }
 
-/// Returns whether all selected tables are published. None is added while a migration runs.
+/// Creates the publication, and adds the selected tables to it. Returns false if a running migration prevented that.
 pub(super) async fn install(
     server: &Server,
     session: &mut PgConnection,
@@ -298,9 +300,11 @@ async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(),
     execute(session, format!("COMMENT ON PUBLICATION {PUBLICATION} IS {text}; COMMIT")).await
 }
 
-/// Adds a table to the publication. Returns false if a migration is running. A table that has changed meanwhile is
-/// skipped, which its snapshot detects. The lock on the table times out before a waiting statement would check for a
-/// deadlock.
+/// Adds a table to the publication. Returns false if a migration is running.
+///
+/// A table that was dropped or became unfit for streaming meanwhile is skipped; its snapshot detects that later. The
+/// `SHARE` lock's timeout is shorter than `deadlock_timeout`, so in a deadlock this session fails and the tenant's does
+/// not.
 async fn publish(
     server: &Server,
     session: &mut PgConnection,

@@ -24,7 +24,7 @@ pub struct Bucket {
 pub enum Credentials {
     /// The access key and the secret key.
     Keys(String, String),
-    /// The role of a pod, by its token file.
+    /// The IAM role of a Kubernetes pod, assumed with the pod's token file.
     WebIdentity,
     InstanceRole,
 }

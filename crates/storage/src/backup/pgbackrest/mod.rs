@@ -22,7 +22,7 @@ pub const ROOT: &str = "instances";
 pub const STANZA: &str = "reeve";
 pub const CONFIG_FILE: &str = "pgbackrest.conf";
 
-/// The options that precede every command. `log` is the level of what it prints to its standard output.
+/// The options that precede every command. `log` is pgBackRest's log level for its standard output.
 pub fn options(folder: &Path, log: &str) -> io::Result<[String; 4]> {
     Ok([
         format!("--config={}", absolute(&folder.join(CONFIG_FILE))?.display()),
@@ -51,7 +51,7 @@ pub fn clear_environment(command: &mut Command) {
 
 /// The WAL segments in the output of `pgbackrest repo-ls`.
 pub fn segments(files: &str) -> impl Iterator<Item = Segment> {
-    // NAME-CHECKSUM.zst; an unfinished one has another ending.
+    // A segment's file is named NAME-CHECKSUM.zst. A file that is still being written has another extension.
     let segment =
         |path: &str| Segment::parse(path.rsplit('/').next()?.strip_suffix(".zst")?.split_once('-')?.0);
     files.lines().filter_map(segment)

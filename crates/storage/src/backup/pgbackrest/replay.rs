@@ -16,7 +16,7 @@ pub enum Stop {
 }
 
 impl Stop {
-    /// The name and the value of PostgreSQL's setting for it.
+    /// The name and value of the PostgreSQL setting that stops replay at this point.
     pub fn setting(self) -> Option<(&'static str, String)> {
         match self {
             Stop::End => None,

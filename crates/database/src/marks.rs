@@ -1,8 +1,11 @@
-//! Lets the reader of the log recognise the agent's own sessions, and the operation that each acts for.
+//! Marks the agent's own sessions, so that the reader of PostgreSQL's log can recognise them and the operation that
+//! each one serves.
 //!
-//! A person on the Unix socket uses the same role as the agent, and a tenant uses the same role as the agent's probes.
-//! So the agent appends a mark to its `application_name`: a serial number and its MAC. Other sessions can see a mark
-//! only after its login was logged, and each mark is accepted only once.
+//! The role alone is not enough. A person on the Unix socket uses the same role as the agent, and a tenant uses the
+//! same role as the agent's probes. So the agent appends a mark to its `application_name`: a serial number and its MAC.
+//!
+//! A copied mark is useless. Other sessions can see a mark only after its login was logged, and the log reader accepts
+//! each mark only once.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -27,7 +30,7 @@ pub const EMERGENCY_REASON: &str = "-- reason for emergency access: ";
 /// A regular expression for an `application_name` that has a mark. It does not show that the mark is genuine.
 pub(crate) const MARKED: &str = " [0-9a-f]+[.][0-9a-f]{16} ";
 
-/// PostgreSQL keeps 63 bytes of an `application_name`.
+/// The length to which the name before a mark is cut, because PostgreSQL keeps only 63 bytes of an `application_name`.
 const NAME_CHARS_MAX: usize = 12;
 /// How many serial numbers are remembered. A mark is refused if this many later ones were logged before it.
 const SEEN_MAX: usize = 256;
@@ -49,10 +52,11 @@ fn operation() -> Option<String> {
     OPERATION.try_with(String::clone).ok().filter(|id| !id.is_empty())
 }
 
-/// Sets the key of the marks, so that those of an earlier run are recognised. Only a process's first key counts.
+/// Sets the MAC key. With a persistent key, marks from an earlier run of the agent are recognised too. Only the first
+/// call in a process sets the key.
 pub fn set_key(secret: impl FnOnce() -> Vec<u8>, seen: &Seen) {
     KEY.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &secret()));
-    // The clock may have been set back.
+    // Serial numbers come from the clock, which may have been set back. Continue after the highest one seen.
     let used = seen.0.last().copied().unwrap_or_default();
     SERIAL.fetch_max(used + 1, Ordering::Relaxed);
 }
@@ -70,7 +74,8 @@ pub fn marked(name: &str) -> String {
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
-        // On a shared server, a takeover finds the cluster's sessions by such a name.
+        // Leave the name unchanged. On a shared server, an agent that takes over finds its predecessor's sessions by
+        // it.
         (true, name) if name.contains(" @") => options,
         (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
             options.application_name(&marked(&name))
@@ -106,7 +111,8 @@ impl Seen {
     }
 }
 
-/// The script with its operation in a comment. Pooled sessions serve many operations.
+/// Appends the current operation's id to the script, as a comment. A pooled session serves many operations, so its
+/// `application_name` cannot name the right one.
 pub(crate) fn with_operation(script: String) -> String {
     match operation() {
         Some(id) => format!("{script}\n/* {id} */"),
@@ -120,8 +126,8 @@ pub fn operation_of(script: &str) -> Option<String> {
     Some(OperationId::parse(id).ok()?.to_string())
 }
 
-/// What to run before a script that sets a password. It stops the session's logging, and logs the script's changes
-/// without their literals instead.
+/// If the script sets a password, returns SQL to run before it. That SQL turns off the session's statement logging, so
+/// that the password is not logged. It then logs the script's changes itself, without their literals.
 pub(crate) fn announcement(script: &str) -> Option<String> {
     if !script.contains("PASSWORD '") {
         return None;

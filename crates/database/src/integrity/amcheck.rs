@@ -1,8 +1,10 @@
 //! Runs `amcheck` on the tables and B-tree indexes of a live database.
 //!
-//! The extension is not installed. Its two functions are declared in `pg_temp`, in a transaction that is rolled back, so
-//! no other session, dump or standby ever sees them. No code of the tenant runs: an index with an expression or a
-//! predicate is checked for its order only, and not against its table.
+//! The extension is not installed. Its two functions are declared in `pg_temp`, in a transaction that is rolled back,
+//! so no other session, dump or standby ever sees them.
+//!
+//! No tenant code may run here. So an index with an expression or a predicate is checked only for its own order, and is
+//! not compared with its table.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -75,7 +77,7 @@ fn is_damage(code: &str) -> bool {
     code.starts_with("XX") || code == "58P01" || code == "58030"
 }
 
-/// Adds the names of the relations that fail.
+/// Checks `relations`, and adds the names of the damaged ones to `failed`.
 pub async fn run(
     server: &Server,
     database: &str,
@@ -188,7 +190,8 @@ async fn batch(
     Ok(())
 }
 
-/// False if the relation was dropped or has shrunk. Any other error is returned.
+/// Whether a check's error means that the relation is damaged. False if the relation was only dropped or has shrunk
+/// meanwhile. An unrelated error is returned as `Err`.
 async fn is_caused_by_damage(
     session: &mut PgConnection,
     relation: &Relation,
@@ -214,7 +217,7 @@ async fn is_caused_by_damage(
 async fn give_way(server: &Server, pid: i32) -> Infallible {
     loop {
         sleep(WAITERS_POLL).await;
-        // If PostgreSQL is down, the check fails too.
+        // Ignore an error here. If PostgreSQL is down, the check itself fails and reports it.
         let _ = sqlx::query(GIVE_WAY).bind(pid).execute(server).await;
     }
 }

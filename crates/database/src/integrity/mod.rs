@@ -12,8 +12,8 @@ use crate::server::Server;
 /// The size of a page in a default build of PostgreSQL.
 pub const PAGE_BYTES: usize = 8192;
 
-/// The relations that have files. A TOAST table goes by the name of its table. Each path is read once, because it becomes
-/// NULL as soon as the relation is dropped, even during this query.
+/// The relations that have files. A TOAST table is listed under its parent table's name. `pg_relation_filepath` is
+/// called only once per relation, because a second call could return NULL if the relation is dropped during this query.
 const RELATIONS: &str = "
     SELECT c.oid::bigint, path, c.relpersistence = 'p',
         format('%s %s', CASE c.relkind WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' ELSE 'table' END,

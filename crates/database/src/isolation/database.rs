@@ -1,4 +1,5 @@
-//! F13 within one database: objects and privileges that could give access outside it.
+//! Checks the isolation rule F13 inside one database: it finds objects and privileges that could give access outside
+//! that database.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule, inside};
@@ -13,14 +14,14 @@ use crate::server::{Server, Statement};
 /// `$1`: allowed extensions. `$2`: the prefix of streams' publications. `$3`: the server is shared. Objects with an OID
 /// below 16384 are built in.
 ///
-/// On a shared server, an object belongs to the provider if the account cannot change it, or if it is older than the
-/// database and so came from `template0`. An extension that was added later is always checked, because some providers
-/// own every extension.
+/// On a shared server, the hosting provider's objects are skipped. An object counts as the provider's if the account
+/// cannot change it, or if it is older than the database and so came from `template0`. The exception is an extension
+/// that was created after the database. It is checked whatever its owner, because some providers own every extension.
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname), evtowner, oid FROM pg_event_trigger
-        -- Those of a move, of read-only logins, and of a move that release 0.2 began.
+        -- Skip Reeve's own triggers: for a move's freeze, for read-only logins, and for a freeze by release 0.2.
         WHERE evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.freeze_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.reader_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
@@ -50,7 +51,8 @@ const CHECK_QUERY: &str = "
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
-          -- An aggregate calls only functions that its owner may call.
+          -- Skip the tenant's aggregates. They are listed as internal, but call only functions that their owner may
+          -- call.
           AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = left(current_database(), 14))
           -- PostgreSQL makes the constructors of a range type itself.
           AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
@@ -59,7 +61,7 @@ const CHECK_QUERY: &str = "
         WHERE c.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14) AND c.relkind NOT IN ('t', 'i', 'I')
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
-          -- Of an extension's composite type only the type is listed as a member, not its relation.
+          -- For an extension's composite type, pg_depend lists the type as a member, but not the type's relation.
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'e')
     ) AS objects (what, owner, id), (SELECT oid FROM pg_database WHERE datname = current_database()) AS this (id)
@@ -67,9 +69,9 @@ const CHECK_QUERY: &str = "
         OR pg_has_role(owner, 'USAGE') AND objects.id NOT BETWEEN 16384 AND this.id
     LIMIT 200";
 
-/// A query for privileges on PostgreSQL's own catalogs and functions beyond the defaults. A single one can expose every
-/// password. Each row is formatted from `$text` and the `$part` expressions. If `$1` is true the server is shared, and
-/// only the privileges of Reeve's roles count.
+/// Builds a query for non-default privileges on PostgreSQL's own catalogs and functions. One such privilege can be
+/// enough to expose every password. Each row is formatted from `$text` and the `$part` expressions. If `$1` is true the
+/// server is shared, and only the privileges of Reeve's roles count.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(
@@ -97,7 +99,8 @@ macro_rules! added_rights {
             WHERE g.grantee <> s.owner AND (NOT $1 OR g.grantee IN {our_roles}) AND NOT EXISTS (
                 SELECT FROM aclexplode(s.init) o
                 WHERE o.grantee = g.grantee AND o.privilege_type = g.privilege_type)
-              -- Large objects, where the agent has allowed them. Only a superuser can change that setting.
+              -- Skip the large-object functions if the agent allowed them. It then set lo_compat_privileges, as only a
+              -- superuser can.
               AND NOT (s.what IN ('function lo_create(oid)', 'function lo_creat(integer)', 'function lo_from_bytea(oid,bytea)')
                 AND pg_get_userbyid(g.grantee) = left(current_database(), 14) AND current_setting('lo_compat_privileges')::boolean)
             LIMIT 200"
@@ -106,7 +109,7 @@ macro_rules! added_rights {
 }
 
 const SYSTEM: &str = added_rights!("%s: %s to %s", "s.what", "g.privilege_type");
-/// The statements that revoke each of them. PostgreSQL quotes the names.
+/// A query for the statements that revoke the privileges that [`SYSTEM`] finds. PostgreSQL quotes the names.
 const REVOKE: &str =
     added_rights!("REVOKE %s%s ON %s FROM %s CASCADE", "g.privilege_type", "s.part", "s.thing");
 
@@ -119,7 +122,8 @@ pub async fn check(
     streams: impl Fn() -> Registered,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = server.control(database).await?;
-    // A tenant with huge catalogs must not hold up the round. A database that times out is reported as not checked.
+    // A tenant with huge catalogs must not delay the checks of other tenants. A database that times out is reported as
+    // not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
     let mut objects: Vec<String> = sqlx::query_scalar(server.fill(CHECK_QUERY))

@@ -1,4 +1,5 @@
-//! F10 and F11: compares which roles can log in, and their passwords, with what the agent set.
+//! Checks the isolation rules F10 and F11: compares which roles can log in, and their passwords, with what the agent
+//! set.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +39,8 @@ struct Role {
     sum: String,
 }
 
-/// `wanted` has the checksum of each login's verifier. Read it before this call. Only a step can change it afterwards,
-/// and the findings for that step's tenant are discarded.
+/// `wanted` maps each login to the expected checksum of its verifier. The caller must read it before this call. If an
+/// operation changes a tenant's passwords in between, the caller must discard that tenant's findings.
 pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,

@@ -88,7 +88,8 @@ impl CheckTarget<'_> {
 /// roles for each membership, which takes seconds with a thousand tenants.
 const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
-/// Opens a new session, because an older one keeps some settings after they have changed (F12).
+/// Opens a new session for the checks. An older session may still show a setting's former value, and so hide a
+/// violation of the rule F12.
 pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
     let mut session = server.control("postgres").await?;
     sqlx::raw_sql(AVOID_NESTED_LOOPS).execute(&mut session).await?;

@@ -52,11 +52,11 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Grant,
         check_query!(
-            // Find the distinct privileges first, or the roles may be scanned once for each database.
+            // Materialize the privileges first. Otherwise the planner may scan the roles once for each database.
             "WITH a AS MATERIALIZED (
                 SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
                 CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g
-                -- A side database is created closed, and gets its privileges when it is opened.
+                -- Skip a side database that is still being created: it is closed, and has no privileges yet.
                 WHERE d.datallowconn OR d.datacl IS NOT NULL OR d.datname !~ '_new_[0-9a-f]{16}$')
              SELECT b.tenant, format('database %s: %s to %s', b.name, a.privilege_type,
                        CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a dropped role') END)
@@ -110,9 +110,10 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     CASE WHEN rolbypassrls THEN 'BYPASSRLS' END))
              FROM {roles}
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
-                    -- An enabled migration login has it. One that should not be enabled is a finding of its own.
+                    -- An enabled migration login needs BYPASSRLS. If it should not be enabled, another rule reports
+                    -- that.
                     OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(mig{or_dump})$')
-                        -- So has the login that keeps a side database current.
+                        -- The login that applies a move's changes to a side database needs BYPASSRLS too.
                         AND NOT (rolname ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$' AND rolname IN (SELECT name FROM dbs)))
                AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load', 'ctl_move', 'ctl_audit')
                     OR rolname = 'ctl_dump' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication)
@@ -123,8 +124,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Reference,
         check_query!(
-            // Every object of every tenant has rows here. One tenant's are found by index; for all tenants, only
-            // distinct rows are read.
+            // `pg_shdepend` is large: it has rows for every object of every tenant. A check of one tenant finds its
+            // rows by index. A check of all tenants reduces the rows to distinct ones before joining.
             "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
              FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
                 WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
@@ -182,9 +183,9 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
-               -- The audit logs every statement of a superuser.
+               -- Allow the setting with which the audit log records every statement of a superuser.
                AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND v = 'log_statement=all')
-               -- These reach only one person's sessions, until the login ends.
+               -- Allow settings on the roles of personal logins. They affect only one person, until the login expires.
                AND NOT coalesce(r.rolname ~ '^t_[0-9a-f]{12}_(read|login|r[ow][0-9a-f]{12})$', false)
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v IN ('temp_file_limit=-1',
                     'session_replication_role=replica', 'transaction_timeout=0', 'deadlock_timeout=20ms', 'pgaudit.role='))
@@ -338,8 +339,8 @@ pub async fn check(
         .fetch_all(&mut *session)
         .await?;
     all.extend(unknown.into_iter().map(|(of, kind, name)| {
-        // An object with a tenant's name may belong to a tenant that this agent has no record of yet. Any other belongs
-        // to no tenant.
+        // An object with a tenant's name is reported as orphaned, because it may belong to a tenant that this agent
+        // does not know yet. Any other object is reported as unknown.
         let subject = match &of {
             Some(_) => format!("{ORPHANED}{kind} {name}"),
             None => format!("unknown {kind} {name}"),

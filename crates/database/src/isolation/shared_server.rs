@@ -1,4 +1,4 @@
-//! The queries that differ on a shared server, where most roles and databases are not Reeve's.
+//! The isolation queries for a shared server, where most roles and databases do not belong to Reeve.
 //!
 //! They find extra privileges of this cluster's tenants, and privileges that let an unprivileged foreign role into a
 //! tenant's database. An object that this cluster did not create is foreign even if it has a tenant's name.
@@ -11,8 +11,8 @@ use super::{AllowedObjects, found};
 use crate::error::Error;
 use crate::server::Server;
 
-/// Whether a row of `pg_roles` is an administrator, which can reach any database whatever Reeve revokes. Two providers'
-/// administrator roles cannot be recognised by their attributes.
+/// Whether a row of `pg_roles` is an administrator, which can reach any database whatever Reeve revokes. The
+/// administrator roles of RDS and Azure are matched by name, because their attributes do not identify them.
 macro_rules! is_administrator {
     () => {
         "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin'))"
@@ -54,7 +54,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
                 THEN a.is_grantable OR (r.tenant = b.tenant) IS NOT true
                 ELSE r.tenant IS NOT NULL AND b.name <> ALL ($2) END
              UNION ALL
-             -- A tenant's role owns a database, or a tenant's database has lost its owner.
+             -- A database that is not Reeve's, but is owned by a tenant's role or has a tenant's name.
              SELECT coalesce(t.tenant, o.tenant), format('database %s: owned by %s', b.name, o.name)
              FROM dbs b JOIN pg_database d ON d.oid = b.oid JOIN roles o ON o.oid = d.datdba
              LEFT JOIN roles t ON t.name = b.name
@@ -64,12 +64,14 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
     (
         Rule::Membership,
         check_query!(
-            // Any chain of memberships that crosses a tenant's boundary includes a direct membership that crosses it.
+            // Only direct memberships are checked. Any chain of memberships that crosses a tenant's boundary includes a
+            // direct membership that crosses it.
             "SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM pg_auth_members c JOIN roles m ON m.oid = c.member JOIN roles g ON g.oid = c.roleid
              WHERE CASE
                 WHEN NOT m.ours THEN NOT m.trusted AND (g.ours OR g.name = {account})
-                -- The cluster's mark is a member of all its roles.
+                -- Skip control roles, such as the cluster's marker role, which is a member of all of the cluster's
+                -- roles.
                 WHEN m.tenant IS NULL THEN false
                 WHEN m.tenant IS DISTINCT FROM g.tenant THEN true
                 ELSE m.name ~ '_(read|login)$'
@@ -99,7 +101,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
              JOIN roles r ON r.oid = s.refobjid JOIN dbs b ON b.oid = s.dbid
              WHERE NOT r.trusted AND CASE WHEN r.ours
                 THEN r.tenant <> coalesce(b.tenant, '') AND b.name <> ALL ($2)
-                -- A tenant of another cluster.
+                -- The role belongs to a tenant of another cluster.
                 ELSE b.ours AND ", tenant_of!("r.name"), " IS NOT NULL END"
         ),
     ),

@@ -1,9 +1,11 @@
-//! F13: distinguishes the slots and other objects of registered change streams and of moves from all others.
+//! For the isolation rule F13: recognises the slots and other objects of registered change streams and of moves, so
+//! that they are not reported.
 //!
 //! A move's objects are accepted by name: only the admin account can create them, and the agent removes them when the
 //! move ends.
 //!
-//! A subject is an object's key, which the catalog queries build. A finding's id is a hash of it, so its format is fixed.
+//! A finding's subject is the text, built by the catalog queries, that names an object. The format of a subject must
+//! not change, because the finding's id is a hash of it.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +14,8 @@ use crate::cdc::slots::PREFIX;
 use crate::identifiers::tenant_of;
 use crate::online::source;
 
-/// The subjects of findings about the objects that a tenant's streams share. A tenant cannot imitate them: the subject
-/// for a tenant's publication has extra text after the name, and a tenant's function runs as another role.
+/// The subjects for the objects that a tenant's streams share. A tenant cannot imitate them. It cannot create event
+/// triggers, and the subject for a publication that it owns ends in "is owned by …".
 const OBJECTS: [&str; 7] = [
     "publication reeve_cdc_tables",
     "publication reeve_cdc_inserts",
@@ -26,7 +28,7 @@ const OBJECTS: [&str; 7] = [
 /// The start of the subject for the streams' function. The admin account's name follows.
 const FUNCTIONS: [&str; 2] = [
     "function _reeve_agent.cdc_follow_ddl() runs as ",
-    // Of release 0.2, until a stream starts again.
+    // The function of release 0.2. It is replaced when a stream next starts.
     "function reeve_cdc_follow_ddl() runs as ",
 ];
 
@@ -55,7 +57,7 @@ impl Registered {
         })
     }
 
-    /// Whether it is an object that the streams of this database need, or its move.
+    /// Whether the subject is an object that a stream or a move of this database needs.
     pub(super) fn has_object(&self, subject: &str, database: &str, account: &str) -> bool {
         if subject.strip_prefix("publication ").is_some_and(source::is_name) {
             return true;
@@ -66,7 +68,7 @@ impl Registered {
     }
 }
 
-/// A move's further slots have a suffix.
+/// Whether a slot belongs to a move. Only the start is compared, because a move's temporary slots have a suffix.
 fn is_of_move(slot: &str) -> bool {
     slot.get(..source::PREFIX.len() + 16).is_some_and(source::is_name)
 }

@@ -7,7 +7,8 @@ use std::net::Ipv6Addr;
 use percent_encoding::percent_decode_str;
 
 const SCHEMES: [&str; 2] = ["postgres", "postgresql"];
-/// The parameters whose values may have an unencoded `@`. Any other `@` after the login is the end of a password.
+/// The parameters whose values may contain an unencoded `@`. Anywhere else after the user and password, an `@` suggests
+/// that the password was not encoded and was split in the wrong place.
 const MAY_HOLD_AT: [&str; 11] = [
     "application_name",
     "dbname",
@@ -26,7 +27,8 @@ const MAY_HOLD_AT: [&str; 11] = [
 pub struct ConnInfo {
     /// Decoded names and values, in the order of the string. A URL's parts have libpq's names, such as `dbname`.
     ///
-    /// A word without `=` is a value with an empty name. An unknown name may be a part of a password.
+    /// A word without `=` is a value with an empty name. Do not show an unknown name in a message: it may be a fragment
+    /// of a password.
     pub parameters: Vec<(String, String)>,
     /// Whether the string begins with a scheme.
     pub is_url: bool,
@@ -51,7 +53,7 @@ pub enum Error {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Syntax {
     Libpq,
-    /// Also what providers' consoles show and people paste.
+    /// Also accepts the forms that users paste from hosting providers' consoles.
     Lenient,
 }
 
@@ -99,7 +101,8 @@ fn parse_url(text: &str, syntax: Syntax) -> Result<ConnInfo, Error> {
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let words = || query.split('&').filter(|word| !word.is_empty());
-    // Messages would show the rest of a password as the host, the database or a parameter.
+    // A stray `@` suggests an unencoded password. Refuse it, or later messages would show part of the password as the
+    // host, the database or a parameter.
     if rest.contains('@') || words().any(|word| word.contains('@') && !may_hold_at(word)) {
         return Err(Error::At);
     }
@@ -146,7 +149,7 @@ fn strip_scheme(text: &str, syntax: Syntax) -> Result<(&str, bool), Error> {
     Ok((rest, true))
 }
 
-/// For libpq, the first `@` before any slash ends the login.
+/// Splits off `USER[:PASSWORD]`. In libpq, that part ends at the first `@` before any slash.
 fn split_login(text: &str, syntax: Syntax) -> Result<(&str, &str), Error> {
     let Some((login, rest)) = text.split_once('@').filter(|(login, _)| !login.contains('/')) else {
         return Ok(("", text));

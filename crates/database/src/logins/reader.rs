@@ -1,4 +1,4 @@
-//! A tenant's reader role, from which its read-only logins have their privileges.
+//! Sets up a tenant's reader role. The tenant's read-only logins inherit their privileges from it.
 //!
 //! `pg_read_all_data` would be simpler, but it can read every tenant's password verifiers in `pg_authid`.
 
@@ -24,7 +24,8 @@ const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDE
 /// Whether the role `$1` exists, and can connect if and only if the tenant's group role can.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
     = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
-/// The warning for a server where the account can neither create event triggers nor revoke PostgreSQL's own functions.
+/// The warning for a server on which the account cannot restrict read-only logins further: it can neither create event
+/// triggers nor revoke built-in functions.
 const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
     default privileges; it cannot change the tenant's tables";
 
@@ -39,8 +40,11 @@ pub enum Readiness {
     CanWrite(String),
 }
 
-/// The statements that create the role and grant what it lacks. While the tenant `is_busy`, the list is empty if the
-/// role is already usable, and the result is `None` otherwise. `session` is an admin session in the tenant's database.
+/// The statements that create the reader role and grant it what it lacks. `session` is an admin session in the tenant's
+/// database.
+///
+/// `is_busy` means that an operation is changing the database, so nothing may be granted now. The result is then an
+/// empty list if the role is already usable, and `None` if it is not.
 pub async fn setup(
     server: &Server,
     session: &mut PgConnection,
@@ -61,7 +65,7 @@ pub async fn setup(
         if !server.is_shared() {
             statements.extend([
                 create_if_missing(reader.as_str(), "NOLOGIN"),
-                // A move may have closed the database.
+                // Grant CONNECT only if the tenant has it, because a move may have closed the database.
                 format!(
                     "DO $reeve$ BEGIN IF has_database_privilege('{tenant}', '{tenant}', 'CONNECT') THEN \
                      GRANT CONNECT ON DATABASE {} TO {}; END IF; END $reeve$",

@@ -1,4 +1,5 @@
--- Refuses DDL to read-only logins. Any role may change its own default privileges, or run DROP OWNED.
+-- Refuses DDL from read-only logins. Privileges alone cannot do that, because any role may change its own default
+-- privileges or run DROP OWNED.
 CREATE FUNCTION _reeve_agent.reader_refuse_ddl() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

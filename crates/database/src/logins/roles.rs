@@ -67,7 +67,7 @@ pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>,
     Ok(own.map(|role| role.name).collect())
 }
 
-/// What the account cannot do for personal logins. Empty if there is nothing.
+/// A warning about what the admin account cannot enforce for personal logins. Empty if it can enforce everything.
 pub fn warning(server: &Server) -> String {
     let mut parts = Vec::new();
     for (needed, what) in [
@@ -100,13 +100,14 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
         statements.extend(log_every_statement(role.as_str()));
     }
     if wanted.access == Access::ReadOnly && server.capabilities().has(Capability::BuiltInPrivileges) {
-        // Where a channel allows large objects, the database turns their privilege checks off.
+        // A database that allows large objects turns their privilege checks off. Turn them back on for this login, or
+        // it could write large objects.
         statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));
     }
     server.execute_ending_blockers("postgres", &statements).await
 }
 
-/// Drops a disabled role. The tenant gets the large objects that it created.
+/// Drops a disabled role. Any large objects that the role owns are reassigned to the tenant.
 pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
     let name = role.name.quoted();
     let dropped = format!("DROP ROLE IF EXISTS {name}");

@@ -1,7 +1,7 @@
 //! Freezes the tables of a tenant's database that the tenant does not own, so that the database's age can fall.
 //!
-//! These are the system catalogs, and the tables of extensions and of the agent. The admin account vacuums them. A tenant
-//! can create no index on them, so none of its functions runs.
+//! These are the system catalogs, and the tables of extensions and of the agent. The admin account vacuums them. That
+//! is safe because a tenant cannot create indexes on these tables, so the vacuum runs none of the tenant's functions.
 
 use std::time::Duration;
 

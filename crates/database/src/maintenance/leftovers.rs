@@ -1,8 +1,8 @@
 //! Drops the copies of indexes that an interrupted concurrent reindex has left.
 //!
-//! A drop waits for every open transaction on the table, and a restore or a move may be waiting for the cleanup. So
-//! each copy is first marked with a comment, which does not wait for readers or writers. Any later reindex drops the
-//! marked copies.
+//! Dropping an index waits for every open transaction on its table. The cleanup cannot wait long, because a restore or
+//! a move may be queued behind it. So it first marks each copy with a comment, which needs no such wait, and then tries
+//! the drop briefly. Any later reindex drops the marked copies that remain.
 
 use std::time::Duration;
 
@@ -23,8 +23,9 @@ const CLEANUP_WAIT: Duration = Duration::from_secs(2);
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
-/// The indexes that are named like a reindex's new or old copy, and either have the comment `$2` or are invalid and not
-/// among `$1`. A `TRUNCATE` can make a copy valid.
+/// The leftover copies. An index counts if it is named like a reindex's copy and has the comment `$2`. It also counts
+/// if it has such a name, is invalid, and is not among `$1`, the indexes that were invalid before. A marked copy need
+/// not be invalid, because a `TRUNCATE` can make it valid.
 const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
     FROM pg_catalog.pg_index i \
     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
@@ -77,7 +78,8 @@ impl Maintenance<'_> {
         Ok(left)
     }
 
-    /// Drops the copies on one table before another attempt, so that they do not pile up. It waits as long as a reindex.
+    /// Drops the copies on one table before the reindex is retried, so that they do not pile up. `wait` is the lock
+    /// timeout of each drop.
     pub(super) async fn drop_copies_on(
         &self,
         statements: &mut Statements<'_>,

@@ -1,5 +1,6 @@
--- What a statement changes about the relation $1, and about the partitions that it covers. $2: which value.
--- A concurrent reindex changes the OID, so this goes by name. It takes no lock, unlike pg_partition_tree.
+-- For the relation named $1 and each of its partitions, a value that a maintenance statement changes. $2 chooses the
+-- value: the file, the last analyze time or the last vacuum time. The relation is given by name, because a concurrent
+-- reindex changes the OID. The partitions come from pg_inherits, because pg_partition_tree would lock them.
 WITH RECURSIVE tree (oid) AS (
     SELECT $1::text::regclass::oid
     UNION SELECT c.oid FROM tree JOIN pg_catalog.pg_inherits i ON i.inhparent = tree.oid

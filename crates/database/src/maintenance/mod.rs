@@ -85,7 +85,8 @@ impl Maintenance<'_> {
                     let is_blocked = error.code() == "LOCK_TIMEOUT";
                     failures.push(format!("{}: {}", relation.name, explained(error)));
                     if is_blocked {
-                        // The same transaction would hold up every other index, and each would leave a copy.
+                        // Stop here. The same transaction would block every other index, and each attempt would leave
+                        // an invalid copy.
                         if self.is_concurrent_reindex() {
                             break;
                         }
@@ -98,7 +99,7 @@ impl Maintenance<'_> {
         summary.warnings.extend(held_back);
         let line = format!("{done} {succeeded} of {} {unit}", relations.len() - dropped.len());
         if !failures.is_empty() {
-            // The step's undo drops the copies of the indexes that failed.
+            // No cleanup here: after a failure, the agent calls `drop_leftovers` to drop the failed indexes' copies.
             let parts = [line, some_of(&failures)].into_iter().chain(summary.warnings);
             return Err(Error::permanent(INCOMPLETE, parts.collect::<Vec<_>>().join("; ")));
         }
@@ -182,7 +183,8 @@ impl Maintenance<'_> {
     ) -> Result<(), Error> {
         let before = relation.markers(statements.session, self.job).await?;
         let sql = relation.statement(self.job);
-        // A concurrent reindex waits for older transactions without blocking any, so it waits long, and only once.
+        // A concurrent reindex waits for older transactions, but blocks nothing while it waits. So give it one long
+        // wait instead of many short ones.
         let wait = match self.is_concurrent_reindex() {
             true => limits.retry_for.max(limits.timeout),
             false => limits.timeout,

@@ -20,7 +20,8 @@ const OF_OTHERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname)
         AND NOT pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), pg_catalog.current_database()) \
         AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \
             WHERE (d.classid, d.objid) = (c.tableoid, c.oid) AND d.deptype = 'e') ORDER BY 1";
-/// A renamed table keeps its OID, and a rebuilt index keeps its name.
+/// Whether a relation was dropped. It looks for both the OID and the name, because a renamed table keeps only its OID,
+/// and a rebuilt index keeps only its name.
 const IS_DROPPED: &str = "SELECT NOT EXISTS (SELECT FROM pg_catalog.pg_class c \
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.oid::bigint = $1 OR pg_catalog.format('%I.%I', n.nspname, c.relname) = $2)";
@@ -98,8 +99,8 @@ impl Relation {
         format!("{command} {only}{}", self.name)
     }
 
-    /// A value for each relation that the statement covers. The statement changes it, unless PostgreSQL skips the
-    /// relation.
+    /// For each relation that the statement covers, a value that the statement changes, such as the last vacuum time.
+    /// An unchanged value shows that PostgreSQL skipped the relation.
     pub async fn markers(
         &self,
         session: &mut PgConnection,

@@ -25,7 +25,8 @@ WITH RECURSIVE named (oid) AS (
     FROM pg_catalog.pg_index i JOIN tables t ON t.oid = i.indrelid WHERE $4 AND (t.relkind <> 'p' OR NOT i.indisvalid)
 )
 SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), c.oid::bigint, table_oid::bigint, action, is_valid, is_exclusion,
-    -- Since PostgreSQL 18 a statement includes inheritance children, which have statements of their own here.
+    -- Whether the statement needs ONLY. Since PostgreSQL 18 it would include inheritance children, which are listed
+    -- separately.
     c.relkind = 'r' AND pg_catalog.current_setting('server_version_num')::int >= 180000
 FROM chosen JOIN pg_catalog.pg_class c USING (oid) JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 ORDER BY action = 'analyze', 1

@@ -16,7 +16,8 @@ const WATCH_EVERY: Duration = Duration::from_millis(100);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const QUERY_CANCELED: &str = "57014";
 
-/// Cancels the statement of process `$1` if a client has waited `$2` milliseconds for it. Autovacuum can wait.
+/// Cancels the statement of process `$1` if it has blocked a client for `$2` milliseconds. A blocked autovacuum does
+/// not count.
 const GIVE_WAY: &str = "SELECT pg_cancel_backend(own.pid) FROM pg_stat_activity own \
     WHERE own.pid = $1 AND own.application_name = 'reeve-migrate' AND EXISTS (SELECT FROM pg_stat_activity other \
         WHERE CASE WHEN other.datid = own.datid AND other.backend_type = 'client backend' AND other.wait_event_type = 'Lock' \

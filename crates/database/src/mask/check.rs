@@ -232,8 +232,8 @@ impl Masker {
     }
 }
 
-/// Whether a foreign key still joins after masking. Dates that are shifted per subject do if the subject is part of the
-/// key.
+/// Whether a foreign key still matches after masking. For dates that are shifted per subject (the `by` column), it
+/// matches only if the subject columns are part of the key too.
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (
@@ -247,7 +247,8 @@ fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     }
 }
 
-/// Moves the `setval` of a dump past every value that the hashes of the sequence's earlier values can have.
+/// Raises the value in a dump's `setval` statement above every hashed id, so that new ids cannot collide with masked
+/// ones.
 pub(crate) fn raise_sequence(statement: &str, highest: i64) -> Option<String> {
     let (name, value) = statement.rsplit_once(", ")?.0.rsplit_once(", ")?;
     let value: u64 = value.parse().ok()?;

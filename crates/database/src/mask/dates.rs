@@ -2,12 +2,14 @@
 
 use std::fmt::Write;
 
-/// The calendar repeats after 400 years, so any year can be computed as one that `jiff` has.
+/// The Gregorian calendar repeats every 400 years. So a year outside `jiff`'s range can be mapped to an equivalent one
+/// inside it.
 const CYCLE_YEARS: i64 = 400;
-/// Applications write these dates, and those beyond them, for "unknown" and "no end".
+/// Applications use these dates to mean "unknown" and "no end". Any earlier or later date counts as a placeholder too.
 const PLACEHOLDERS: [&str; 2] = ["1900-01-01", "2099-12-31"];
 
-/// A shifted placeholder would reveal its subject's offset, and may have a year that drivers cannot read.
+/// Whether a date is a placeholder. A bounded shift leaves those unchanged: the original is easy to guess, so the
+/// shifted date would reveal the offset. It could also have a year that drivers cannot read.
 pub(super) fn is_placeholder(value: &str) -> bool {
     let date = value.get(..10).unwrap_or_default();
     let has_long_year = value.bytes().take_while(u8::is_ascii_digit).count() > 4;

@@ -6,7 +6,7 @@ use super::keyed::Key;
 
 /// The length of the longest first name, a dot, the random letters and the domain.
 pub(super) const EMAIL_CHARS_MAX: usize = 6 + 1 + EMAIL_LETTERS + EMAIL_DOMAIN.len();
-/// 75 bits, so that a billion addresses are unlikely to have two alike.
+/// Gives 75 bits, so that even a billion addresses are unlikely to contain a duplicate.
 const EMAIL_LETTERS: usize = 16;
 /// Reserved, so no mail to it is delivered.
 const EMAIL_DOMAIN: &str = "@example.com";

@@ -1,4 +1,4 @@
-//! Masks a JSON document by path. A member that no path names is left out with its key.
+//! Masks a JSON document by path. An object's member that no path names is removed, together with its key.
 //!
 //! It copies text instead of building a tree, so that a kept number loses no digit.
 

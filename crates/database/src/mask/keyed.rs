@@ -78,7 +78,7 @@ impl Key {
         Draws::new(*self, self.hash(purpose, value.as_bytes()))
     }
 
-    /// Keeps the sign and the [`band`], so that the result does not depend on the width of the type.
+    /// Permutes an integer within its sign and its [`band`]. The result is the same whatever the column's integer type.
     pub(super) fn integer(&self, text: &str, out: &mut String) -> Option<()> {
         let number: i64 = text.parse().ok()?;
         let magnitude = number.unsigned_abs();
@@ -120,8 +120,8 @@ impl Key {
         write!(out, "\\x{}", hex::encode(bytes)).ok()
     }
 
-    /// Digits stay digits and letters stay letters. Case and trailing spaces are preserved and do not affect the rest,
-    /// so values that are equal as `citext` or `char(n)` stay equal.
+    /// Permutes a text. Digits stay digits and letters stay letters. Case and trailing spaces are preserved, and have
+    /// no effect on the permutation. Values that are equal as `citext` or `char(n)` therefore stay equal.
     pub(super) fn text(&self, text: &str, out: &mut String) {
         let trimmed = text.trim_end_matches(' ');
         let (mut form, mut digits) = (self.hasher(b'f'), Vec::with_capacity(trimmed.len()));
@@ -240,7 +240,7 @@ fn ones(bits: u32) -> u64 {
     (1 << bits) - 1
 }
 
-/// Also returns whether it is in upper case.
+/// A character's class, its position in that class, and whether it is in upper case.
 fn classify(c: char) -> (Class, Digit, bool) {
     let in_range = |code: u32, (first, end): (u32, u32), is_upper| {
         let (value, base) = (code - first, end - first);

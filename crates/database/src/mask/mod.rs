@@ -101,7 +101,8 @@ impl Masker {
         }
     }
 
-    /// For a partition, name its partitioned table. Rules for columns that are not given are ignored.
+    /// The masker for one table. For a partition, pass the name of its partitioned table. Rules for columns that are
+    /// not in `columns` are ignored.
     pub fn table(&self, schema: &str, name: &str, columns: &[Column]) -> Result<TableMasker, Problems> {
         let table = format!("{schema}.{name}");
         let rules = match self.rules.tables.get(&table) {

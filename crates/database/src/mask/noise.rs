@@ -1,4 +1,4 @@
-//! Moves a number by a bounded amount. It keeps its sign and its decimals, and stays within its type.
+//! Adds bounded noise to a number. The number keeps its sign and its decimal places, and stays within its type.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use reeve_domain::backup::mask::rules::{Decimal, Noise};
 
 use super::keyed::Key;
 
-/// Further digits are dropped, so that no product overflows.
+/// The number of significant digits that are read. Further digits are dropped, so that no product overflows.
 const DIGITS_MAX: usize = 24;
 
 /// The numbers that a type can hold.
@@ -79,7 +79,7 @@ pub(super) fn write(
         return Some(());
     }
     let Number { mut units, mut scale } = Number::parse(value)?;
-    // A float prints 37.0 as 37, which a noise of 0.5 must still move.
+    // A float prints 37.0 as 37. Add decimal places, so that a noise of 0.5 can still change it.
     if !noise.is_percent && scale >= 0 && noise.amount.decimals() > scale {
         units *= power(noise.amount.decimals() - scale);
         scale = noise.amount.decimals();

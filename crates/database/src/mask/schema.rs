@@ -1,6 +1,6 @@
 //! Describes a dump's tables: their columns from a catalog, and their keys from the dump's own statements.
 //!
-//! A database that is being loaded has its tables, but gets its keys only after the rows.
+//! The keys cannot come from the catalog, because a restore creates them only after it has loaded the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +93,7 @@ type Row = (
 );
 
 impl Schema {
-    /// The session's `search_path` must have only the catalog. It reads no row of the tenant's.
+    /// Reads the tables and columns from the catalog. The session's `search_path` must have only `pg_catalog`.
     pub async fn read(session: &mut PgConnection) -> Result<Schema, Error> {
         let rows: Vec<Row> = sqlx::query_as(COLUMNS).fetch_all(&mut *session).await?;
         let sequences: Vec<(String, i64)> = sqlx::query_as(SEQUENCES).fetch_all(session).await?;
@@ -162,7 +162,8 @@ impl Schema {
         }
     }
 
-    /// The first table that is named, its columns in the next parentheses, and where those end.
+    /// Returns the first table that the tokens name, the columns of that table inside the first parentheses, and the
+    /// position of the closing parenthesis.
     fn table_with_columns(&self, tokens: &[Token<'_>]) -> Option<(String, Vec<String>, usize)> {
         let dot = tokens.iter().position(|token| token.is("."))?;
         let name =
@@ -178,7 +179,7 @@ impl Schema {
         Some((table, columns, start + length))
     }
 
-    /// A name before `(` is a function's, and one after `::` a type's.
+    /// The columns of `table` that the tokens name. A name before `(` is a function, and a name after `::` is a type.
     fn columns_among(&self, table: &str, tokens: &[Token<'_>]) -> Vec<String> {
         let is_operand = |at: &usize| {
             !tokens.get(at + 1).is_some_and(|next| next.is("("))

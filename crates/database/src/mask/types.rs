@@ -5,7 +5,7 @@ use reeve_domain::backup::mask::rules::{Fake, Rule};
 use super::fake::EMAIL_CHARS_MAX;
 use super::noise::Capacity;
 
-/// The digits of the narrowest band of integers.
+/// The fewest digits with which a `numeric` can be hashed as an integer. A hash of a small integer can be up to 9,999.
 const NUMERIC_DIGITS_MIN: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

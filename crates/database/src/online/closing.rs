@@ -1,8 +1,8 @@
 //! Closes a tenant's database for the switch of a move, by taking `CONNECT` from the tenant's roles.
 //!
-//! The change is in the WAL, so a standby that is promoted has it too. The dump role keeps its own `CONNECT`, and takes
-//! the last backup. On a shared server, the agent's admission logic changes the privilege and the mark, and [`close`]
-//! and [`reopen`] are not used.
+//! The change is in the WAL, so a standby that is promoted has it too. The dump role keeps its own `CONNECT`, so that
+//! it can take the last backup. On a shared server, [`close`] and [`reopen`] are not used. There, the agent's admission
+//! logic changes `CONNECT` and sets [`MARK`].
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::identifiers::literal;
 use crate::marks::{MARKED, SUPERUSER};
 use crate::server::{Server, Statement};
 
-/// The comment on the migration role of a closed tenant. It shows checks and repairs that the missing privilege is
-/// intended.
+/// The comment on the migration role of a closed tenant. It tells the isolation checks and repairs that `CONNECT` was
+/// revoked on purpose.
 pub const MARK: &str = "reeve: closed for a move";
 
-/// The backends that are logging in to the databases `$1`. Each holds this lock from before its check of `CONNECT` until
-/// `pg_stat_activity` shows it.
+/// The backends that are logging in to the databases `$1`. `pg_stat_activity` does not show them yet, so they are found
+/// by their lock on the database. A backend takes that lock before it checks `CONNECT`.
 pub const LOGGING_IN: &str = "SELECT l.pid FROM pg_locks l JOIN pg_database d ON d.oid = l.objid \
     WHERE l.locktype = 'object' AND l.classid = 'pg_database'::regclass AND l.mode = 'RowExclusiveLock' \
     AND l.pid IS NOT NULL AND d.datname::text = ANY ($1) \
@@ -39,7 +39,7 @@ pub fn logins_of(tenant: &TenantId) -> String {
     format!("^{tenant}_(a|b|mig|r[ow][0-9a-f]{{12}})$")
 }
 
-/// Sessions that are open stay open; see [`end_sessions`].
+/// Revokes `CONNECT` and marks the tenant as closed. Open sessions are not affected; see [`end_sessions`].
 pub async fn close(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let statements = [
         admission::lock(tenant),
@@ -51,7 +51,8 @@ pub async fn close(server: &Server, tenant: &TenantId) -> Result<(), Error> {
 
 /// Changes nothing unless the tenant is marked as closed.
 pub async fn reopen(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // An agent that was killed may have left a transaction that closes it.
+    // Wait for the lock before reading the mark. A killed agent may have left a transaction that is still closing the
+    // tenant.
     let lock = admission::lock(tenant);
     let waiting = server.in_one_transaction("postgres", std::slice::from_ref(&lock));
     waiting.await?;
@@ -86,8 +87,8 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
         let query = sqlx::query_scalar::<_, i32>(LOGGING_IN);
         query.bind(&databases[..]).fetch_all(server)
     };
-    // Wait only for the logins that are already in progress. Later ones are refused, and reconnecting clients would
-    // keep the list from ever emptying.
+    // Wait only for the connection attempts that are already in progress. Later attempts are refused anyway, and
+    // waiting for them would never end while clients keep reconnecting.
     let (began, mut starting) = (Instant::now(), logging_in().await?);
     loop {
         let end =
@@ -118,7 +119,7 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
 /// Ending the session would not help, because psql connects again. An emergency session that begins later is refused;
 /// see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // A person can change a session's name, so this looks for every session that is not the agent's.
+    // A person can change `application_name`, so look for every superuser session that lacks the agent's mark.
     let sessions = || {
         let query = "SELECT pid FROM pg_stat_activity \
             WHERE datname = $1 AND usename = $2 AND backend_type = 'client backend' AND application_name !~ $3";
@@ -152,7 +153,8 @@ pub fn is_moving_query() -> String {
     )
 }
 
-/// `REVOKE` only warns if it has no effect, and an administrator may have granted the privilege in another way.
+/// Verifies that no login of the tenant can connect. A `REVOKE` without effect raises only a warning, and an
+/// administrator may have granted `CONNECT` in another way.
 async fn check_closed(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = "SELECT min(rolname::text) FROM pg_roles \
         WHERE rolname ~ $2 AND rolcanlogin AND has_database_privilege(oid, $1, 'CONNECT')";

@@ -1,4 +1,4 @@
-//! Compares the copy with the source at one position, while the source takes writes.
+//! Compares a move's copy with its source at one WAL position, while the source keeps taking writes.
 //!
 //! A temporary slot gives a snapshot of the source and its exact position. The copy is brought to that position, and a
 //! snapshot of it is taken too. Applying changes resumes while both snapshots are hashed.
@@ -27,7 +27,7 @@ use crate::progress::Progress;
 
 /// The code of the error for a copy that is not the same as its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
-/// An operation truncates each line of its proof at 400 bytes.
+/// Limits the list in a report line, because an operation's record truncates each such line at 400 bytes.
 pub(super) const LIST_BYTES_MAX: usize = 300;
 
 /// The maximum number of attempts to compare a table that keeps being truncated.
@@ -54,7 +54,8 @@ const ALWAYS: [(&str, &str); 6] = [
         "FROM pg_cast WHERE oid >= 16384 AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i')",
     ),
 ];
-/// The load of an import gives objects and policies the tenant's roles.
+/// Further edits for an import. They ignore owners and the roles of policies, which an import replaces with the
+/// tenant's roles.
 const OF_IMPORT: [(&str, &str); 2] = [
     ("WHERE rolname = left(current_database(), 14)", "WHERE false"),
     ("unnest(p.polroles)::regrole::text", "''::text"),
@@ -68,7 +69,7 @@ struct Pair {
     target: Relation,
 }
 
-/// Returns lines of proof. Fails if anything differs, unless that is accepted.
+/// Returns report lines that state what was verified. Fails if anything differs, unless `accepts_differences` is set.
 pub(super) async fn run<S: Switch>(
     monitor: &mut Monitor<'_, '_, S>,
     stream: &mut Stream,
@@ -121,12 +122,12 @@ pub(super) async fn run<S: Switch>(
     Ok(proof)
 }
 
-/// A line of proof that lists what was not checked, if anything.
+/// A report line that lists what was not checked, if anything.
 pub(super) fn not_checked(all: &[String]) -> Option<String> {
     (!all.is_empty()).then(|| format!("not checked: {}", differences::list(all, LIST_BYTES_MAX)))
 }
 
-/// A session on the source that formats values as the login's sessions on the target do.
+/// A session on the source that formats values in the same way as the sessions on the target.
 pub(super) async fn reader(source: &Source) -> Result<PgConnection, Error> {
     let mut session = source.reader().await?;
     let set = |(name, value): (&str, &str)| {
@@ -178,7 +179,8 @@ async fn compare_definitions(
         differences.unchecked.push(what);
     }
     let found = definitions::read_edited(target, from < 17, &edits).await?;
-    // The query locks many tables. A longer wait could close a deadlock, in which the tenant's statement may fail.
+    // The query locks many tables, so use a short timeout and retry. A longer wait could cause a deadlock, in which
+    // PostgreSQL might cancel the tenant's statement.
     execute(source, "SET lock_timeout = '100ms'").await?;
     let mut tries = 0;
     let expected = loop {
@@ -229,7 +231,8 @@ async fn pair(
     Ok(pairs)
 }
 
-/// The tables whose changes are applied. The load writes Reeve's own ledger, and no migration runs meanwhile.
+/// The tables to compare: those whose changes are applied. Reeve's own schema is left out, because the restore writes
+/// its ledger, and no migration runs during a move.
 async fn published(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
     let mut published = tables::list(session).await?.published;
     published.retain(|table| table.schema != "_reeve");
@@ -250,10 +253,11 @@ async fn open_snapshots<S: Switch>(
     stream: &mut Stream,
     [source, target]: &mut [PgConnection; 2],
 ) -> Result<(), Error> {
-    // The slot of an attempt that was cancelled may still exist.
+    // Use a random name, because the slot of a cancelled attempt may still exist.
     let name = format!("{}_{:08x}", monitor.source.name(), rand::random::<u32>());
     let mut connection = monitor.source.replication().await?;
-    // The slot's position is known only once it is created, but cannot be before this LSN.
+    // The copy must not pass the slot's position, which is unknown until the slot exists. That position cannot be
+    // before this LSN, so changes are applied only up to here meanwhile.
     let before = monitor.flushed().await?;
     monitor
         .reporter

@@ -1,4 +1,5 @@
-//! Detects DDL on the source, which logical decoding does not carry. It waits for no table's lock.
+//! Detects DDL on a move's source by hashing its catalogs, because logical decoding does not carry DDL. It takes no
+//! locks on the tenant's tables.
 
 use std::collections::BTreeMap;
 

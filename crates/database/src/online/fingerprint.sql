@@ -1,8 +1,9 @@
--- Hashes each kind of definition. `$1`: the move's publication. It reads only catalogs: the functions that print
--- definitions lock their tables.
+-- Hashes each kind of definition. `$1`: the move's publication. It reads the catalogs directly, because the functions
+-- that print definitions would lock the tables.
 --
--- Values are hashed, so that a statement that changes nothing is no change. A row's xmin or OID is added where a statement
--- and its reversal could change rows without decoding seeing it. Indexes go by name: REINDEX CONCURRENTLY changes the OID.
+-- It hashes the catalogs' values, so that DDL without any effect does not count. Some DDL can change a table's rows
+-- unseen by logical decoding, and then be reverted. To detect that, the catalog row's xmin or OID is hashed too.
+-- Indexes are identified by name, because REINDEX CONCURRENTLY changes their OID.
 WITH schemas AS MATERIALIZED (
     SELECT oid, nspname, nspowner, nspacl FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
@@ -19,7 +20,7 @@ WITH schemas AS MATERIALIZED (
 ), constraints AS MATERIALIZED (
     SELECT * FROM pg_constraint WHERE connamespace IN (SELECT oid FROM schemas)
 ), triggers AS MATERIALIZED (
-    -- Without those of a quota, which the agent adds at any time.
+    -- Skip the quota triggers, which the agent may add at any time.
     SELECT * FROM pg_trigger WHERE tgrelid IN (SELECT oid FROM relations) AND tgfoid NOT IN (
         SELECT f.oid FROM pg_proc f JOIN pg_namespace n ON n.oid = f.pronamespace WHERE n.nspname = '_reeve_agent')
 ), privileges (id, part, acl) AS (
@@ -36,8 +37,9 @@ WITH schemas AS MATERIALIZED (
         relrowsecurity, relforcerowsecurity, reloptions, relpartbound)::text FROM relations
     UNION ALL SELECT 'a table, view or sequence', s::text FROM pg_sequence s WHERE seqrelid IN (SELECT oid FROM relations)
     UNION ALL SELECT 'a table, view or sequence', f::text FROM pg_foreign_table f
-    -- ALTER COLUMN TYPE with USING rewrites values, also if the type stays. It replaces the column's default. The xmin is the
-    -- second choice, because VACUUM FULL changes it for a column that was added with a default.
+    -- ALTER COLUMN TYPE with USING rewrites values, even if the type stays the same. It shows as a new OID of the
+    -- column's default, or as a new xmin. The OID is preferred, because VACUUM FULL also changes the xmin of a column
+    -- that was added with a default.
     UNION ALL SELECT 'a column', concat_ws(' ', attrelid, attnum, attname, atttypid, atttypmod, attcollation, attnotnull,
         attidentity, attgenerated, attstorage, attstattarget, attoptions, coalesce(d.oid::text, a.xmin::text))
         FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
@@ -45,7 +47,7 @@ WITH schemas AS MATERIALIZED (
     UNION ALL SELECT 'a partition', ROW(inhrelid, inhparent, xmin)::text FROM pg_inherits WHERE inhrelid IN (SELECT oid FROM relations)
     UNION ALL SELECT 'an index', ROW(relname, relam, reloptions, indrelid, indisunique, indisreplident, indkey, indclass,
         indcollation, indoption,
-        -- The positions in the statement's text do not survive REINDEX CONCURRENTLY.
+        -- Remove the source-text positions from expressions, because REINDEX CONCURRENTLY changes them.
         regexp_replace(concat(indexprs, indpred), ':location -?\d+', '', 'g'))::text FROM indexes
     UNION ALL SELECT 'a constraint', ROW(oid, conname, condeferrable, condeferred, convalidated)::text FROM constraints
     UNION ALL SELECT 'a trigger', ROW(oid, tgname, tgenabled, tgfoid, tgtype, tgattr, tgargs, tgqual)::text FROM triggers
@@ -56,7 +58,7 @@ WITH schemas AS MATERIALIZED (
     UNION ALL SELECT 'a policy', p::text FROM pg_policy p WHERE polrelid IN (SELECT oid FROM relations)
     UNION ALL SELECT 'a function', ROW(oid, proname, pronamespace, proowner, prolang, procost, prorows, prosecdef, proleakproof,
         proisstrict, provolatile, proparallel, proargnames, proargdefaults, prosrc, proconfig,
-        -- PostgreSQL 13 lacks the column.
+        -- Read prosqlbody through JSON, because PostgreSQL 13 lacks the column.
         CASE WHEN prosrc = '' THEN to_jsonb(f) -> 'prosqlbody' END)::text FROM functions f
     UNION ALL SELECT 'a type', ROW(oid, typname, typnamespace, typowner, typnotnull, typdefaultbin)::text FROM types
     UNION ALL SELECT 'a type', ROW(oid, xmin)::text FROM pg_enum WHERE enumtypid IN (SELECT oid FROM types)
@@ -71,7 +73,7 @@ WITH schemas AS MATERIALIZED (
     UNION ALL SELECT 'another object', o::text FROM pg_ts_dict o WHERE dictnamespace IN (SELECT oid FROM schemas)
     UNION ALL SELECT 'another object', o::text FROM pg_statistic_ext o WHERE stxrelid IN (SELECT oid FROM relations)
     UNION ALL SELECT 'another object', o::text FROM pg_foreign_server o
-    -- The agent grants to a tenant's reader role when its first personal login is created, on either side.
+    -- Skip the reader role's privileges. The agent grants them whenever the tenant's first personal login is created.
     UNION ALL SELECT 'a privilege', concat_ws(' ', id, part, item) FROM privileges, unnest(acl::text[]) AS item
         WHERE NOT starts_with(item, left(current_database(), 14) || '_read=')
     UNION ALL SELECT 'a comment', concat_ws(' ', d.classoid, coalesce(i.relname::text, d.objoid::text), d.objsubid, d.description)
@@ -84,7 +86,7 @@ WITH schemas AS MATERIALIZED (
             UNION ALL SELECT 'pg_constraint'::regclass::oid, oid FROM constraints
             UNION ALL SELECT 'pg_trigger'::regclass::oid, oid FROM triggers
             UNION ALL SELECT tableoid, oid FROM pg_policy WHERE polrelid IN (SELECT oid FROM relations))
-    -- An import makes its source read-only itself.
+    -- Skip default_transaction_read_only, which an import itself sets on its source.
     UNION ALL SELECT 'a setting of the database', setting FROM pg_db_role_setting, unnest(setconfig) AS setting
         WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())
             AND NOT starts_with(setting, 'default_transaction_read_only=')

@@ -4,8 +4,8 @@
 //! catch up ─► compare ─► copy the remainder ─► wait for permission ─► switch
 //!                                                      ▲────────────── called off
 //! ```
-//! After a transient error all sessions are opened again, except the replication connection: a new one would decode old
-//! WAL again, and a temporary slot would end with the old one.
+//! After a transient error all sessions are opened again, except the replication connection. Replacing that connection
+//! would make the source decode old WAL again, and would drop a temporary slot.
 
 use std::time::Duration;
 
@@ -28,12 +28,12 @@ use crate::progress::Progress;
 
 /// [`run`] fails if errors keep occurring for this long.
 const RECONNECT_FOR: Duration = Duration::from_secs(120);
-/// An error after this long without one begins a new series.
+/// An error that follows this long a time without errors restarts the [`RECONNECT_FOR`] period.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 
 const READ_ONLY: &str = "25006";
 
-/// The source may not have noticed that an earlier connection was cut.
+/// Ends the slot's WAL sender. The source may not have noticed that the earlier connection was cut.
 const END_SENDER: &str =
     "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1";
 
@@ -42,17 +42,18 @@ pub struct Follow {
     pub source: Source,
     /// The connection that holds a temporary slot, and has not been started. `None`: the slot is permanent.
     pub connection: Option<Connection>,
-    /// The side database, and its login.
+    /// How to connect to the copy, as the move's temporary login.
     pub target: PgConnectOptions,
     pub progress: Progress,
-    /// An attempt is cancelled if it takes longer than this, counted from when the clients are held.
+    /// An attempt to switch is cancelled if it pauses the clients for longer than this.
     pub max_pause: Option<Duration>,
-    /// How long an attempt waits for open transactions.
+    /// How long an attempt to switch waits for open transactions.
     pub transaction_wait: Duration,
     pub accept_differences: bool,
 }
 
-/// Returns what it verified. The source is then closed, the clients are held, and the copy is complete.
+/// Follows the source until the switch, and returns report lines that state what was verified. On success, the source
+/// is closed, the clients are paused, and the copy is complete.
 ///
 /// After an error the source is open again, unless the error says otherwise.
 pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>, Error> {
@@ -97,8 +98,8 @@ pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>
     }
 }
 
-/// Returns the underlying cause of an error, if there is one. A schema change first appears as a change that cannot be
-/// applied, or as a difference.
+/// Returns the root cause of an error, or else the error itself. A schema change on the source often shows up first as
+/// a change that cannot be applied, or as a difference between the copy and the source.
 async fn cause_of(source: &Source, error: Error) -> Error {
     let Ok(mut admin) = source.admin().await else {
         return error;
@@ -116,7 +117,7 @@ struct Follower<'a, S> {
     reporter: Reporter<'a, S>,
     attempts: Attempts,
     stream: Option<Stream>,
-    /// The proof of the comparison.
+    /// The comparison's report lines, once it has run.
     compared: Option<Vec<String>>,
 }
 
@@ -127,7 +128,8 @@ impl<S: Switch> Follower<'_, S> {
             || self.stream.as_ref().is_some_and(Stream::can_resume)
     }
 
-    /// Returns `None` if an attempt was interrupted, so that its sessions may still be running a statement.
+    /// Follows and switches, with new sessions. Returns `None` if an attempt to switch was interrupted. Its sessions
+    /// may still be running a statement, so the caller must start over with new ones.
     async fn with_new_sessions(&mut self) -> Result<Option<Vec<String>>, Error> {
         if !self.can_reconnect() {
             let why = "the replication connection has ended, and its temporary slot with it; start again";
@@ -139,7 +141,7 @@ impl<S: Switch> Follower<'_, S> {
         self.stream.take_if(|stream| !stream.can_resume());
         let applier = Applier::open(target.clone()).await;
         let applier = applier.map_err(|error| match error.code() {
-            // A former primary comes back as a standby, perhaps before the new one's address is known.
+            // After a failover, the target's address may still lead to the former primary, which is now a standby.
             READ_ONLY => Error::retry("CONNECTION", "the target's server is a standby"),
             _ => error.of("cannot open the copy"),
         })?;

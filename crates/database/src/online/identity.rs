@@ -6,8 +6,9 @@ use sqlx::PgConnection;
 use super::tables::{self, Table};
 use crate::error::Error;
 
-/// `$1`: the tables. `$2`: the move's publication. PostgreSQL does not use a deferrable key as an identity. Before
-/// version 18 it sends no generated column, so a key that has one identifies nothing.
+/// Describes the replica identities of the tables `$1`. `$2`: the move's publication. A table needs `FULL` if it has no
+/// usable key. PostgreSQL does not accept a deferrable key as an identity. A key with a generated column is unusable
+/// too, because versions before 18 do not send that column.
 const IDENTITIES: &str = "
     SELECT c.oid::bigint, c.relreplident <> 'f' AND coalesce(k.is_generated, true),
         CASE WHEN c.relreplident = 'd' OR k.name IS NOT NULL THEN 'default' ELSE 'nothing' END,
@@ -17,7 +18,7 @@ const IDENTITIES: &str = "
         CASE WHEN NOT pg_has_role(c.relowner, 'USAGE') THEN 'owner'
             WHEN (c.relreplident = 'f' OR coalesce(k.is_generated, true)) AND EXISTS (
                 SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated = 'v' AND NOT attisdropped) THEN 'virtual'
-            -- Without a key, such a publication makes the table's updates fail already.
+            -- Another publication has the table. That matters only with a key: without one, its updates fail already.
             WHEN k.is_generated AND EXISTS (
                 SELECT FROM pg_publication p, pg_get_publication_tables(p.pubname::text) AS listed
                 WHERE (p.pubupdate OR p.pubdelete) AND NOT starts_with(p.pubname, 'reeve_')

@@ -1,7 +1,8 @@
-//! The messages between an import's client and the step `receive_changes`.
+//! The messages between the CLI, which runs an import, and the agent's step `receive_changes`.
 //!
-//! They share a tunnel with the client's sessions in the side database. The client sends [`START`], and the agent answers
-//! with the temporary login's name and password on two lines. Each of the client's messages begins with its kind.
+//! The messages share a tunnel with the CLI's database sessions. The CLI sends [`START`]. The agent answers with the
+//! name and password of a temporary login for the new database, on two lines. Each of the CLI's messages begins with
+//! one of the bytes below.
 
 /// Followed by the LSN that the loaded dump is from, in 8 bytes, big-endian.
 pub const START: u8 = b'S';

@@ -1,7 +1,7 @@
-//! The temporary login that keeps a copy current.
+//! Manages the temporary login role with which a move writes the source's changes to the copy.
 //!
-//! It has the side database's name and the privileges of the tenant's own roles. Unlike the login of a load it does not
-//! switch to the owner's role, because `BYPASSRLS` is not inherited.
+//! The role has the same name as the copy's database, and the privileges of the tenant's own roles. Its sessions do not
+//! `SET ROLE` to the owner role, as those of a restore do, because they would then lose `BYPASSRLS`.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::server::capabilities::Capability;
 use crate::server::settings::SessionSettings;
 use crate::server::{self, Statement};
 
-/// The timeout of `pg_terminate_backend` is not used, because it waits in steps of 100 ms.
+/// How often to check whether terminated sessions have ended. The timeout of `pg_terminate_backend` is not used for
+/// that, because it waits in steps of 100 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 const ENDING_MAX: Duration = Duration::from_secs(10);
 
@@ -29,10 +30,12 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1 AND
 const END_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
     WHERE usename = $1 AND usesysid IN {our_roles}";
 
-/// The settings that the login gets if the account can set them. The isolation checks list them too.
-/// - `deadlock_timeout`: a statement cancels a blocking autovacuum only after this long, perhaps during the pause.
-/// - `pgaudit.role`: the source has audited each write to an audited table already.
-/// - `transaction_timeout`: a client cannot set it when it logs in, unless it knows the server's version.
+/// The settings to put on the role, limited to those that the account can set. The isolation checks allow the same
+/// list.
+///
+/// `deadlock_timeout` is low because a statement cancels a blocking autovacuum only after that time, and clients may be
+/// paused meanwhile. `pgaudit.role` is empty because the source has already audited each write. `transaction_timeout`
+/// is set here and not as a connection option, because servers before 17 would reject that option.
 const OPTIONAL_SETTINGS: &str = "SELECT format('%s = %L', name, value) \
     FROM (VALUES ('deadlock_timeout', '20ms'), ('pgaudit.role', ''), ('transaction_timeout', '0')) AS s (name, value) \
     WHERE CASE name WHEN 'transaction_timeout' THEN current_setting(name, true) IS NOT NULL \
@@ -58,7 +61,8 @@ pub enum Route {
     Network,
 }
 
-/// Creates the login of a loaded side database, and the copy's position. A copy that has a position keeps it.
+/// Creates the login role for a restored side database, and records `start_lsn` as the position that the copy has
+/// reached. An existing position is kept.
 pub async fn create(
     side: &SideDatabase<'_>,
     verifier: &str,

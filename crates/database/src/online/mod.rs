@@ -5,8 +5,8 @@
 //! both:    follow ─► apply (position) ─► compare ─► switch ─► remainder
 //! target:  finish
 //! ```
-//! The source's agent runs this for a move, and the CLI for an import. Both write the target through the login of its
-//! side database, which is not a superuser.
+//! The source's agent runs this for a move, and the CLI runs it for an import. Both write to the target as a temporary
+//! login role that is not a superuser; see [`login`].
 
 pub mod apply;
 pub mod closing;

@@ -24,7 +24,8 @@ const RATE_WINDOW: Duration = Duration::from_secs(10);
 const WAL_PAGE_BYTES: u64 = 8_192;
 
 const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint";
-/// Emits a message that is never read, because a commit flushes the WAL only if its transaction has written some.
+/// Commits a transaction, to force a WAL flush. It emits a dummy message, because a commit flushes the WAL only if its
+/// transaction has written to the WAL.
 const MARK: &str = "SELECT (pg_logical_emit_message(true, 'reeve_move', ''::text) - '0/0')::bigint, \
     set_config('synchronous_commit', 'local', true)";
 
@@ -153,7 +154,7 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         if Instant::now() >= self.next_check {
             let began = Instant::now();
             publication::check(self.source, &mut self.admin).await?;
-            // A large schema must not keep the follower from applying.
+            // With a large schema the check is slow, so run it less often and leave time for applying changes.
             self.next_check = Instant::now() + CHECK_EVERY.max(20 * began.elapsed());
         }
         if Instant::now() >= self.next_report {

@@ -51,7 +51,7 @@ fn conditions(checks: &[String], column: &str) -> impl Iterator<Item = String> {
             Some((first, rest)) if after_name(first).as_deref() == Some("IS NULL") => rest,
             _ => check,
         };
-        // Rows from before a constraint that is NOT VALID may hold anything.
+        // `NOT ` also excludes a NOT VALID constraint, which older rows may violate.
         let is_plain = !check.contains(" OR ") && !check.contains("NOT ") && !check.contains("CASE");
         let parts = check.split(" AND ").filter(|_| is_plain);
         parts.filter_map(after_name).collect::<Vec<_>>()

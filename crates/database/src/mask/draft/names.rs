@@ -16,7 +16,7 @@ const FAKES: [(&[&str], Fake); 10] = [
     (&["name", "username", "nickname"], Fake::Name),
     (&["ten"], Fake::ViName),
 ];
-/// As the last word, these name a value from a short list.
+/// A column whose name ends in one of these words usually holds a value from a short list.
 #[rustfmt::skip]
 const STATUSES: [&str; 24] = [
     "status", "type", "kind", "category", "class", "gender", "sex", "unit", "units", "level", "role", "priority",

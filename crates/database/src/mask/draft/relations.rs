@@ -1,4 +1,5 @@
-//! Guesses from keys which table holds the people, whose rows each table holds, and which tables list codes.
+//! Guesses from a schema's keys which table holds the people, which column links each other table to a person, and
+//! which tables list codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +108,8 @@ impl<'a> Relations<'a> {
             };
             return Some(Subject { column: &link.from.column.name, is_person: true, doubt });
         }
-        // With one offset for the whole table, one known date would reveal all the others.
+        // No column refers to a person directly, so shift by a parent row or by the row's own key. With a single offset
+        // for the whole table, one known date would reveal all the others.
         let is_towards_person = |link: &&Link| link.from.not_null && self.of_person.contains(link.to.0);
         let parent = links.iter().find(is_towards_person).map(|link| link.from);
         let mut ids = self.schema.tables[table].stored();

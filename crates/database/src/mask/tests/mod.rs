@@ -7,7 +7,7 @@ use super::check::raise_sequence;
 use super::schema::{Attribute, Table};
 use super::*;
 
-/// `rule` is the rule's word, and then its value, or its days and its subject.
+/// `rule` is `NAME`, `NAME:VALUE`, or `shift:DAYS:BY_COLUMN`.
 fn rule_of(column: &str, rule: &str) -> v1::MaskColumn {
     let mut words = rule.split(':');
     let (rule, value) = (words.next().unwrap(), words.next().unwrap_or_default());
@@ -21,7 +21,7 @@ fn rule_of(column: &str, rule: &str) -> v1::MaskColumn {
     }
 }
 
-/// Each table is its name, and `column=rule` for its columns, or `empty`.
+/// Each of `tables` is a table's name, followed either by `column=rule` for each column or by `empty`.
 fn masker(tables: &[&str], key: &str) -> Masker {
     let table = |text: &&str| {
         let mut words = text.split(' ');

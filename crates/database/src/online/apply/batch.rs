@@ -1,4 +1,4 @@
-//! Collects changes, and turns them into the statements of one script.
+//! Collects a move's row changes, and turns them into the statements of one SQL script.
 //!
 //! Triggers and foreign keys do not fire, so the order among tables matters only for a few `CHECK` constraints.
 
@@ -19,15 +19,16 @@ const SQL_WEIGHT: usize = 16;
 pub(super) struct Part {
     pub table: Arc<Table>,
     pub sql: String,
-    /// The changes that the statement reads from the temporary table, keyed by its index in the script. It must affect
-    /// one row for each.
+    /// The changes that the statement applies. The writer copies them into a temporary table, tagged with this part's
+    /// index in the script. The statement must affect exactly one row per change.
     pub changes: Vec<Change>,
 }
 
 #[derive(Default)]
 pub(super) struct Batch {
     script: Vec<Part>,
-    /// The changes that later ones can still merge with, by the source's OID.
+    /// The changes that are not in `script` yet, so that later changes can still merge with them. The key is the
+    /// table's OID on the source.
     open: BTreeMap<u32, Changes>,
     /// The table of the last change, and whether the order of its changes matters.
     last: Option<(u32, bool)>,
@@ -61,8 +62,8 @@ impl Batch {
     pub(super) fn truncate(&mut self, tables: &[&Arc<Table>]) {
         self.close_all();
         let oids: BTreeSet<i64> = tables.iter().map(|table| table.definition.oid).collect();
-        // The source also truncated any unlogged or partitioned tables that reference these, but does not list them.
-        // `TRUNCATE` would fail without those tables, so `DELETE` is used then.
+        // On the source, the `TRUNCATE` may also have covered unlogged or partitioned tables that reference these. The
+        // message does not list such tables, and `TRUNCATE` fails without them. In that case, use `DELETE`.
         let mut referencing = tables.iter().flat_map(|table| &table.definition.referenced_by);
         let can_truncate = referencing.all(|oid| oids.contains(oid));
         let names = tables.iter().map(|table| format!("ONLY {}", table.definition.label));

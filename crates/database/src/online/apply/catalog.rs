@@ -1,4 +1,5 @@
-//! The copy's tables, and how the source's description of a table maps to them. Columns are matched by name.
+//! Describes the tables of the copy (a move's target database), and maps the source's description of a table to them.
+//! Columns are matched by name.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ SELECT json_build_object(
     'indexes', ARRAY(
         SELECT json_build_object('is_unique', indisunique OR indisexclusion, 'keys', ARRAY(
             SELECT CASE WHEN attname IS NOT NULL AND equals IS NOT NULL THEN json_build_object('column', attname,
-                -- An operator for any enum does not accept a domain.
+                -- Use a domain's base type, because the operators for anyenum do not accept a domain.
                 'type_name', format_type(coalesce((SELECT base FROM bases WHERE id = atttypid), atttypid), -1),
                 'collation', nullif(indcollation[n], 0)::regcollation::text, 'equals', equals) END
             FROM generate_series(0, indnkeyatts - 1) AS n

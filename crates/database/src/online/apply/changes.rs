@@ -1,7 +1,7 @@
 //! Merges the changes of one table into their net effect on each row.
 //!
-//! Keys are compared as text. That is exact also for `1.0` and `1.00`, because PostgreSQL sends the old key whenever its
-//! bytes change.
+//! Keys are compared as text. That is correct even for equal values with different texts, such as `1.0` and `1.00`:
+//! PostgreSQL sends the old key whenever its bytes change, so each row can be followed by its exact text.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,22 +23,23 @@ pub(super) struct Values(pub Bytes);
 /// What happens to one row.
 #[derive(Default)]
 pub(super) struct Change {
-    /// Its key in the copy. `None`: it is new.
+    /// The row's current key in the target database. `None`: the row is new.
     pub old: Option<Values>,
-    /// `None`: it is deleted.
+    /// The row's new values. `None`: the row is deleted.
     pub new: Option<Values>,
     /// The positions in `new` that keep the copy's value: TOAST values, which the source does not send unless they
     /// change.
     pub kept: Vec<usize>,
     pub has_same_key: bool,
-    /// The change of another row with the same key.
+    /// The index in [`Changes::all`] of another row with the same key. Only `REPLICA IDENTITY FULL` allows such
+    /// duplicates.
     pub duplicate: Option<usize>,
 }
 
 pub(super) struct Changes {
     pub table: Arc<Table>,
     pub all: Vec<Change>,
-    /// The rows that exist after these changes, by their resulting keys.
+    /// For each row that exists after these changes, its index in `all`, by the row's resulting key.
     present: HashMap<Values, usize>,
 }
 

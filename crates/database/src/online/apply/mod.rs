@@ -1,4 +1,4 @@
-//! Applies a source's changes to the copy, a batch at a time.
+//! Applies a source's changes to the copy (a move's target database), a batch at a time.
 //!
 //! ```text
 //! pgoutput ─► batch (merges the changes of each row: changes) ─► writer ─► COPY into a temporary table
@@ -35,7 +35,7 @@ use crate::error::Error;
 /// The code of the error for a change that does not fit the copy's rows.
 pub const DIVERGED: &str = "COPY_DIVERGED";
 
-/// The memory at which a batch is written. Two exist at a time.
+/// A batch is written once it takes this much memory. One batch fills while another is being written.
 const BATCH_BYTES: usize = 16 << 20;
 
 /// The only writer of a copy. After an error, open another.
@@ -64,7 +64,8 @@ enum Transaction {
 }
 
 impl Applier {
-    /// Takes the copy over from any earlier applier, which can write nothing afterwards. A complete copy becomes incomplete.
+    /// Opens the copy for writing, and locks out any earlier applier. If the copy was marked as complete, that mark is
+    /// removed.
     pub async fn open(options: PgConnectOptions) -> Result<Applier, Error> {
         let (writer, catalog) = Writer::open(options).await?;
         Ok(Applier {
@@ -115,7 +116,8 @@ impl Applier {
 
     /// Commits what was pushed, and returns the stored position. Inside a source's transaction it does nothing.
     ///
-    /// Every transaction that committed before `reached_lsn` must have been pushed. Cancelling the call loses nothing.
+    /// The caller must have pushed every transaction that committed before `reached_lsn`. Cancelling the call loses
+    /// nothing.
     pub async fn flush(&mut self, reached_lsn: u64) -> Result<u64, Error> {
         if self.is_between_transactions() {
             self.received = self.received.max(reached_lsn);
@@ -127,8 +129,8 @@ impl Applier {
         Ok(self.stored)
     }
 
-    /// Flushes, and opens a transaction for what decoding does not carry. End it with [`Applier::complete`] or
-    /// [`Applier::roll_back`].
+    /// Flushes, and opens a transaction in which the caller can write what logical decoding does not carry, such as
+    /// sequences. End it with [`Applier::complete`], [`Applier::commit`] or [`Applier::roll_back`].
     pub async fn begin(&mut self) -> Result<&mut PgConnection, Error> {
         if !self.is_between_transactions() {
             return Err(out_of_order());
@@ -137,7 +139,8 @@ impl Applier {
         self.idle_writer().await?.lend().await
     }
 
-    /// Marks the copy as complete, and commits. `identities` are put back before the copy is used.
+    /// Marks the copy as complete, and commits. `identities` are the replica identities that the move changed. They are
+    /// stored, so that they can be restored before the copy is used.
     pub async fn complete(&mut self, identities: &[ReplicaIdentity]) -> Result<(), Error> {
         self.idle_writer().await?.complete(identities).await
     }
@@ -213,8 +216,8 @@ impl Applier {
     }
 }
 
-/// Creates an empty table for the rows that a materialized view gets before the copy is used, and returns its name.
-/// `view` has its schema, and is quoted for SQL.
+/// Creates an empty staging table for a materialized view's rows, and returns its name. The view is filled from that
+/// table before the copy is used. `view` must be schema-qualified and quoted.
 pub async fn stage_view(session: &mut PgConnection, view: &str) -> Result<String, Error> {
     let oid =
         sqlx::query_scalar("SELECT $1::pg_catalog.regclass::pg_catalog.oid::pg_catalog.int8").bind(view);

@@ -1,4 +1,5 @@
-//! The statements that apply a set of changes from the temporary table to one table.
+//! Builds the statements that apply a batch of changes to one table. They read the changes from the staging table
+//! [`CHANGES`].
 //!
 //! They run under the tenant's `search_path`, so they name every function and operator with its schema. They contain no
 //! join: the copy's statistics may be far off, and a bad join of two large sets would take hours.
@@ -9,7 +10,8 @@ use super::catalog::{IndexKey, Table};
 use super::changes::Change;
 use crate::identifiers::quoted;
 
-/// The temporary table. Its column `part` is the index of a statement in the script.
+/// The temporary staging table. Its column `part` holds the index, within the script, of the statement that applies the
+/// row.
 pub(super) const CHANGES: &str = "pg_temp._reeve_changes";
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
@@ -44,8 +46,8 @@ pub(super) fn update(table: &Table, part: usize, changes: &[Change]) -> String {
     )
 }
 
-/// Deletes rows and inserts them again, with the values that the source did not send. Counting the deleted rows makes
-/// PostgreSQL delete all of them before it inserts the first.
+/// Applies updates by deleting the rows and inserting them again. Values that the source did not send are taken from
+/// the deleted rows. The `count(*)` forces PostgreSQL to delete all rows before it inserts the first.
 pub(super) fn replace(table: &Table, part: usize, changes: &[Change]) -> String {
     let kept = kept_places(changes);
     let returned =
@@ -125,7 +127,8 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
             conditions.collect::<Vec<_>>().join(" AND ")
         )
     };
-    // The changes are the rows with a NULL id. From each group of equal rows, take as many as there are changes.
+    // The changes are mixed in as rows with a NULL id. From each group of equal rows, select as many table rows as the
+    // group has changes.
     format!(
         "WITH wanted AS MATERIALIZED (SELECT {wanted} AS image FROM {staged}) \
          SELECT id FROM (\

@@ -1,7 +1,8 @@
-//! Disables objects that would act on the copy's rows a second time, or reject rows that the source has.
+//! While a move applies changes to its target, disables the objects that would repeat the source's side effects, or
+//! reject rows that the source has.
 //!
-//! These are triggers and rules with `ENABLE ALWAYS` or `ENABLE REPLICA`, and checks that are `NOT VALID`. They are turned
-//! on again in the same transaction, so no other session sees a change.
+//! These are triggers and rules with `ENABLE ALWAYS` or `ENABLE REPLICA`, and checks that are `NOT VALID`. They are
+//! turned on again in the same transaction, so no other session sees a change.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,8 +15,8 @@ use crate::online::login::run;
 /// `$1`: the names of tables, or NULL for all.
 const OBJECTS: &str = include_str!("triggers.sql");
 
-/// The table's OID, the statements that disable and enable the object, and whether it must be disabled for the source's
-/// new changes.
+/// The table's OID, the statements that disable and enable the object, and whether to disable it while streaming
+/// changes. If that is false, it is disabled only for copying existing rows.
 type Object = (i64, String, String, bool);
 
 /// The objects that are disabled in the open transaction. Maps the statement that disabled each one to the statement
@@ -27,8 +28,8 @@ pub struct Suspended(BTreeMap<String, String>);
 /// The objects that must be off while changes are applied, by their table's OID.
 pub(super) struct Triggers(HashMap<i64, Vec<(String, String)>>);
 
-/// Prepares the open transaction for copying rows into these tables, whose names have their schema and are quoted. It
-/// also sets the `search_path` that the tenant's functions need.
+/// Disables the objects of these tables in the open transaction, so that rows can be copied into them. The names must
+/// be schema-qualified and quoted. It also sets the `search_path` that the tenant's functions need.
 pub async fn suspend_triggers(session: &mut PgConnection, tables: &[String]) -> Result<Suspended, Error> {
     let path = SearchPath::of_database(session).await?;
     let objects: Vec<Object> = sqlx::query_as(OBJECTS).bind(tables).fetch_all(&mut *session).await?;

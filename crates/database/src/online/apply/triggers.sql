@@ -1,5 +1,6 @@
--- For each table, what still acts on its rows under session_replication_role = replica: the statements that turn it off
--- and on again, and whether it can also reject a row that the source has just accepted.
+-- Lists the triggers, rules and NOT VALID checks that still apply under session_replication_role = replica. Each row
+-- has the table's OID, the statements that disable and enable the object, and whether the object could affect a change
+-- that the source has just accepted.
 WITH RECURSIVE checks AS (
     SELECT conrelid, contypid, pg_get_constraintdef(oid) AS definition,
         format('ALTER %s DROP CONSTRAINT %I', target, conname) AS off,
@@ -15,7 +16,8 @@ WITH RECURSIVE checks AS (
     SELECT conrelid, conrelid FROM checks WHERE conrelid <> 0
     UNION SELECT root, inhrelid FROM heirs JOIN pg_inherits ON inhparent = id
 ), containers (domain, id) AS (
-    -- Domains, arrays, ranges and rows that hold a domain. An update of any column casts all of a row's values.
+    -- The types that contain a domain: other domains, arrays, ranges and row types. All tables with such a column
+    -- count, because applying any update casts every value of the row.
     SELECT contypid, contypid FROM checks WHERE contypid <> 0
     UNION SELECT domain, coalesce(c.reltype, d.objid)
     FROM containers JOIN pg_depend d ON (d.refclassid, d.refobjid) = ('pg_type'::regclass, id)
@@ -28,7 +30,7 @@ WITH RECURSIVE checks AS (
         UNION ALL SELECT ev_class, format('RULE %I', rulename), ev_enabled FROM pg_rewrite) AS firing (id, what, mode)
     WHERE mode IN ('A', 'R')
     UNION ALL
-    -- A check that reads the clock or calls the tenant's function may not hold a moment later.
+    -- A check that reads the clock or calls a tenant's function can pass on the source and fail here a moment later.
     SELECT id, off, on_again, definition ~* '(now|_timestamp)\(|current_|localtime|\.[^ ]+\('
     FROM checks JOIN heirs ON root = conrelid
     UNION ALL

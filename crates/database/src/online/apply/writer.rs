@@ -226,7 +226,7 @@ fn start_array(buffer: &mut Vec<u8>, element_type: u32, count: usize, bytes: usi
     }
 }
 
-/// PostgreSQL's own message is left out, because it may quote a value.
+/// Converts an error from applying changes. PostgreSQL's own message is left out, because it may quote a value.
 fn rejected(table: &str, error: sqlx::Error) -> Error {
     match Error::from(error) {
         error if error.code().starts_with("23") => {

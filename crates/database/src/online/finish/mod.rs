@@ -1,8 +1,9 @@
-//! Removes what a move needed from a complete copy, so that it can become the tenant's database.
+//! Removes a move's temporary objects from a complete copy, so that the copy can become the tenant's database.
 //!
-//! Everything that can run the tenant's code runs as the copy's login. The last transaction disables that login and
-//! marks it. The mark shows a repeated step that the copy was complete. It is written after the rows, so a promoted
-//! standby that has the mark has the rows too.
+//! Everything that can run the tenant's code runs as the move's temporary login role (see [`login`]). The last
+//! transaction disables that role and puts a comment on it. If this step is repeated, the comment shows that the copy
+//! is already finished. The comment is written after the rows, so a promoted standby that has the comment has the rows
+//! too.
 
 mod views;
 
@@ -23,7 +24,8 @@ const FINISHED: &str = "reeve: its copy is complete";
 const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles \
     WHERE rolname = $1 AND oid IN {our_roles} AND rolname IN (SELECT datname FROM pg_database)";
 
-/// Refuses a copy that is not complete. Returns warnings. Safe to repeat until the swap; call [`login::remove`] after it.
+/// Finishes the copy, and returns warnings. Fails if the copy is not complete. It is safe to repeat until the copy
+/// replaces the tenant's database. After that, call [`login::remove`].
 ///
 /// Without `edits`, materialized views are computed again.
 pub async fn prepare(

@@ -23,12 +23,14 @@ const STAGED: &str = "WITH RECURSIVE staged AS (
             JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass))
     SELECT view::bigint, view::regclass::text FROM reads GROUP BY view ORDER BY count(*), 1";
 
-/// The views that an interrupted attempt left with another query. Only a superuser can have created these tables.
+/// The views that an interrupted attempt left pointing at a staging table. They are found by the `query_OID` tables
+/// that hold their original queries. Only a superuser's tables count, so a tenant cannot forge one.
 const INTERRUPTED: &str = "SELECT substr(relname, 7)::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
     JOIN pg_roles r ON r.oid = relowner AND r.oid = nspowner \
     WHERE nspname = current_database() AND relname ~ '^query_[0-9]+$' AND relkind = 'r' AND rolsuper";
 
-/// `session` is the login's. Returns a warning for each view whose rows differ from the source's.
+/// Fills the views, in a `session` of the move's temporary login. With `edits`, they get the staged rows. Without, they
+/// are refreshed, and a warning is returned for each view whose rows differ from the source's.
 pub(super) async fn fill(
     side: &SideDatabase<'_>,
     edits: Option<&CatalogEdits>,
@@ -62,7 +64,8 @@ pub(super) async fn fill(
     let interrupted: Vec<i64> = sqlx::query_scalar(INTERRUPTED).fetch_all(&mut *session).await?;
     let mut statements = unstage(&interrupted);
     statements.push(format!("CREATE SCHEMA {schema}"));
-    // The group may own a view, and the owner's role is its member.
+    // Grant the staging tables to the tenant's group role. That covers both possible owners of a view: the group role,
+    // and the owner role, which is its member.
     let group = Ident::of(side.tenant).quoted();
     let mut copies = Vec::new();
     for (oid, name) in &views {

@@ -24,7 +24,8 @@ use crate::authority::FLEET_AUDIT_KEY;
 /// exhausting the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
-/// Where agents keep backups and WAL. Until a store has its marker, only these show that it is mounted.
+/// Where agents keep backups and WAL. Until the audit marker file is written to a folder store, only these subfolders
+/// show that the store is mounted.
 const BACKUPS_FOLDER: &str = "tenants/";
 const ARCHIVES_FOLDER: &str = "instances/";
 
@@ -172,7 +173,8 @@ impl AuditStore {
 
     /// Writes a segment's object. Returns false, and changes nothing, if the name already holds different bytes.
     ///
-    /// Agents can write to the store and sign segments. The tag proves that the registry accepted this one.
+    /// An HMAC tag is appended, to prove that the registry accepted the segment. The segment's own signature cannot
+    /// prove that, because agents sign segments and can write to the store.
     pub(crate) async fn put(&self, name: &str, segment: &v1::AuditSegment) -> Result<bool, String> {
         let mut bytes = segment.encode_to_vec();
         let tag = hmac::sign(&self.key, &tagged(name, &bytes));

@@ -17,7 +17,8 @@ use tracing::info;
 use super::store::{self, AuditStore};
 use crate::{NodeContext, controllers};
 
-/// Verifies every store, and records the result. The caller must keep expiry from running meanwhile.
+/// Verifies every store, and records the result. The caller must make sure that no expired records are removed
+/// meanwhile.
 pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<(), String> {
     let (own, stop, term) = (node.clone(), stop.clone(), node.consensus.term());
     // Checking signatures and hashes is slow, so it must not run on a thread that serves requests.

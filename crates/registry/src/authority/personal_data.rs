@@ -1,6 +1,6 @@
 //! Encrypts the personal fields of audit records with the shard's audit key, before they are proposed.
 //!
-//! Destroying the key erases them and leaves the chain intact.
+//! Destroying the key makes those fields unreadable, and leaves the audit hash chain intact.
 
 use std::net::SocketAddr;
 

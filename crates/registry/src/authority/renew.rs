@@ -83,12 +83,14 @@ pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (begin, end) = (credentials.not_before(), credentials.not_after());
     let half = begin + end.duration_since(begin).unwrap_or_default() / 2;
-    // Certificates are backdated, so one that lasts only hours is already past half of its lifetime when issued.
+    // Certificates are backdated, so one that lasts only hours is already past half of its lifetime when issued. Wait
+    // at least a third of the time between issue and expiry.
     let earliest = credentials.issued() + end.duration_since(credentials.issued()).unwrap_or_default() / 3;
     half.max(earliest).duration_since(now).unwrap_or_default()
 }
 
-/// Waits, then asks the API whether the CA has changed. If it has not, the call records that this node has caught up.
+/// Waits, then asks the API whether the CA has changed. If it has not, the call also confirms that this node uses the
+/// current CA, which a CA rotation waits for.
 async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
     tokio::time::sleep(pause).await;
     let check = async {
@@ -118,7 +120,8 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let trusted = std::fs::read_to_string(&identity.ca)?;
     let roots = bundle::updated(&trusted, &chain);
     let renewed = Credentials::from_pem(&chain, &request.key_pem, &roots)?;
-    // Save the roots before using them: a node that could not save them must not count as caught up.
+    // Save the roots before using them: a node that could not save them must not confirm to a CA rotation that it has
+    // them.
     if roots != trusted {
         files::write(&identity.ca, roots.as_bytes())?;
     }

@@ -92,13 +92,14 @@ pub(super) fn issue(
     );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
-    // A certificate must not predate its principal's re-enrollment, which a faster clock may have stamped.
+    // A certificate issued before its principal last enrolled is refused. A node with a faster clock may have stamped
+    // that enrollment, so date the certificate no earlier than that stamp.
     let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
     let issued = match sign(issuer) {
-        // The cluster was down when the issuing CA was due for renewal. Sign with a temporary one, because the nodes
-        // need certificates to elect the leader that renews it.
+        // The cluster was down when the issuing CA was due for renewal. Sign with a temporary issuing CA. Only a leader
+        // can renew the real one, and the nodes need certificates to elect a leader.
         Err(ca::Error::Expired) if state.ca.root_key.is_some() => {
             let above = super::ca::stored_root(root, state).map_err(|error| refused(&error))?;
             ca::issuing_for(&above, &cluster.name, now, ttl)

@@ -96,7 +96,8 @@ fn hear(
     Ok(())
 }
 
-/// Returns the statement if it was signed by a node of this cluster that had not been removed by then.
+/// Returns the statement if it was signed by a node of this cluster that had not been removed at the statement's
+/// revision.
 fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());

@@ -20,7 +20,7 @@ pub struct ExtractReport {
     pub header: Header,
     /// If the whole folder was rolled back, how far the node's log had reached before that.
     pub rolled_back_from: Option<u64>,
-    /// Entries that the folder's durable mark records, but that its log lacks.
+    /// Entries that the node had recorded as durable, but that are missing from its log.
     pub missing: Option<MissingEntries>,
 }
 

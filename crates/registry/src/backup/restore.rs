@@ -73,7 +73,8 @@ pub struct MergeReport {
     pub records: u64,
     pub verdicts: Vec<MergeVerdict>,
     pub refused: Vec<RejectedRecord>,
-    /// The number of tenants in the backup that no record mentions, and whose group's agents supplied no records.
+    /// The number of tenants in the backup about which nothing is known from agents: no record mentions the tenant, and
+    /// no agent of its group supplied records.
     pub unsaid: u64,
 }
 

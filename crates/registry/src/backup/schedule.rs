@@ -190,7 +190,8 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     }
 }
 
-/// Exports the time of the newest backup. It uses the slot's start, because the backup holds everything before that.
+/// Exports the time of the newest backup. That time is the start of the backup's period (its `Slot`), because the
+/// backup is sure to hold everything before then.
 fn tell(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     node.metrics.backup_last_success.set((newest / 1_000) as i64);

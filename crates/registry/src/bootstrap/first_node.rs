@@ -46,7 +46,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Computes the checksum as `cluster init` does: over each field and each region's two names, each zero-terminated.
+    /// Computes the checksum as `cluster init` does: over all fields, then every region's name and display name. A zero
+    /// byte follows each value.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [
@@ -106,7 +107,8 @@ pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     Ok(Some(read))
 }
 
-/// Creates the cluster, then wipes the file, because the State now holds the issuing key, encrypted.
+/// Creates the cluster, then wipes the bootstrap file. The file holds the issuing CA's key in plain text, and the State
+/// now has that key encrypted.
 pub async fn found(
     consensus: &Consensus,
     root: &dyn KeyProvider,

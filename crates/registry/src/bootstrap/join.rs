@@ -1,9 +1,10 @@
-//! Gets a new node's first certificate from any member with a join token, over TLS that the token pins.
+//! Trades a join token for a new node's first certificate, at any member of the cluster. The token also pins the CA
+//! that the member's TLS certificate must come from.
 //!
 //! A node that rejoins under a new id authenticates with its old certificate instead.
 //!
-//! The key and the signing request are saved before the request is sent, so that it can be repeated if the response
-//! is lost.
+//! The key and the signing request are saved before the request is sent, so that the same request can be repeated if
+//! the response is lost.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -183,7 +184,8 @@ fn request(data_dir: &Path) -> anyhow::Result<KeyRequest> {
     Ok(made)
 }
 
-/// Loads an earlier attempt's key and request. If they did not match, the join would waste a token and a node id.
+/// Loads an earlier attempt's key and signing request, and checks that they match. With a mismatched pair, the join
+/// would waste a token and a node id.
 fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     let damaged = |path: &Path| {
         format!("{} is damaged; remove it, and run the same command again with another token", path.display())

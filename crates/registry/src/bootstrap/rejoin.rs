@@ -3,10 +3,9 @@
 //! ```text
 //! lock ─► write rejoin.json ─► move all data to quarantine-<time> ─► join ─► save the new id in rejoin.json
 //!                                                                             └─► add the old id to former_ids.json
-//! ```
-//! The old id is never used again, because its Raft votes and acknowledgements may have been lost. Its certificate is
-//! still trusted: the other nodes admit the new node with it, and then remove the old id. If any step is interrupted,
-//! running the same command again continues from there.
+//! ``` The old id is never used again, because its Raft votes and acknowledgements may have been lost. The old
+//! certificate is still trusted: the other nodes accept it instead of a join token, and then remove the old id. If any
+//! step is interrupted, running the same command again continues from there.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -45,7 +44,8 @@ struct RejoinProgress {
     was: Option<u64>,
     quarantine: String,
     former: BTreeSet<u64>,
-    /// The new id, once it is known. An id found anywhere else may be left from before this rejoin.
+    /// The new id, once it is known. Only this field proves that the rejoin got an id: the `node_id` file may be left
+    /// from before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<u64>,
     /// The checksum of all other fields, so that the operator is never told to remove the wrong node. Older releases
@@ -66,8 +66,8 @@ impl RejoinProgress {
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
-    /// Records the new id, and refuses a former one. A used token returns its first response again, so repeating an old
-    /// request would bring the old id back.
+    /// Records the new id, and refuses a former one. The cluster answers a used token with its original response, so
+    /// repeating an old join request would return the old id.
     fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
@@ -113,7 +113,8 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
         None => Some(former_identity(config, begun.as_ref())?),
     };
-    // Without a quorum, this folder may be needed to recover the cluster. Creating a token has already proved a quorum.
+    // Move nothing unless the other nodes have a quorum, because this folder might otherwise be needed to recover the
+    // cluster. With a token the check is skipped, since creating the token needed a quorum.
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
@@ -236,8 +237,8 @@ fn former_identity(config: &Config, begun: Option<&RejoinProgress>) -> anyhow::R
     Ok(former)
 }
 
-/// Generates a join token, or reuses the one from an earlier attempt. The cluster registers it when it arrives with the
-/// old certificate.
+/// Generates a join token, or reuses the one from an earlier attempt. The cluster registers this token when the node
+/// presents it together with its old certificate.
 fn own_token(config: &Config) -> anyhow::Result<PathBuf> {
     let path = config.data_dir.join(TOKEN);
     let pin = token::pin_of(&fs::read_to_string(&config.identity.ca)?)?;
@@ -302,7 +303,7 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Keep a request that was already sent, and send it again: the token cannot be used for another one.
+        // Keep a request that was already sent, and send it again: the token cannot be used with a different request.
         let is_request = !is_new && (name == TOKEN || join::REQUEST.contains(&name.as_str()));
         let is_kept = name == NOTE || name == Consensus::LOCK || name.starts_with(QUARANTINE) || is_request;
         if is_kept {

@@ -8,7 +8,7 @@ use url::Url;
 
 use super::{Config, Error};
 
-/// Less would not hold a browser's usual headers and cookies.
+/// The smallest header limit that still fits a browser's usual headers and cookies.
 const HEADER_BYTES_MIN: usize = 8 << 10;
 
 /// The listener of the REST API and the console.

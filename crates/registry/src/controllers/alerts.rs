@@ -92,8 +92,8 @@ async fn news(
     let liveness = node.liveness.own();
     let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
     let mut counted = std::mem::take(census);
-    // This may read every tenant, so it runs on a blocking thread. It keeps normal priority, because it holds the lock
-    // on the database statistics.
+    // This may read every tenant, so it runs on a blocking thread. The thread does not get background priority, because
+    // it holds the lock on the database statistics, and calls wait for that lock.
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {

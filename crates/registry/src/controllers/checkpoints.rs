@@ -82,7 +82,7 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
                 warn!(error, "the audit checkpoint was not written; retrying");
                 // One failure is normal for a new leader, whose archive may still be opening.
                 if pause > RETRY_MIN && node.consensus.published().state.checkpoints.failure.is_none() {
-                    // If this fails too, the next attempt records its own error.
+                    // If the failure cannot be recorded, the next failed attempt tries to record its own.
                     let _ = propose(node, Order::Fail { error }).await;
                 }
                 (next_attempt, pause) = (Instant::now() + pause, (pause * 2).min(RETRY_MAX));
@@ -98,7 +98,8 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
     let writer = Writer::open(&opened.store, &signer).await.with_context(in_store)?;
     audit_log::presence::record_lost_checkpoint(node).await.map_err(|why| anyhow!(why))?;
     audit_log::chain::commit_heads(node).await.map_err(|why| anyhow!(why))?;
-    // A leader that was replaced would sign an older State after a newer one.
+    // Confirm leadership first. A deposed leader could otherwise sign an older State after its successor has signed a
+    // newer one.
     policy::for_controller(&node.consensus).await?;
     let state = node.consensus.published().state.clone();
     let archive = node.archive.clone();

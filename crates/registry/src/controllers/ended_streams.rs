@@ -1,4 +1,5 @@
-//! Removes ended change streams, with their secrets, when their last events were not sent in time. On the leader only.
+//! Removes ended change streams and their secrets, on the leader only. An ended stream is kept until its sink gets a
+//! final event, and this controller removes it if that takes too long.
 
 use std::time::Duration;
 

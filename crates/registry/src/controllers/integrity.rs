@@ -1,4 +1,5 @@
-//! Holds members' integrity reports and the pending requests for checks, and commits the damage that they report.
+//! Holds members' integrity reports and the pending requests for checks, and commits the damage that the members
+//! report.
 //!
 //! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
 
@@ -29,7 +30,8 @@ pub struct IntegrityTracker {
 #[derive(Default)]
 struct Requests {
     unsent: BTreeSet<String>,
-    /// The member's next report shows these as pending, or has their results.
+    /// The databases whose request was delivered to the member. Its next report shows each check as pending, or has the
+    /// result.
     sent: BTreeSet<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Activates a pending key ring, encrypts the secrets in State with the current root key, and rotates it on schedule.
+//! Activates a pending key ring, encrypts the secrets in State with the current root key, and rotates the root key on
+//! schedule.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +16,8 @@ use super::rounds::{NodeRole, Rounds};
 use crate::NodeContext;
 use crate::policy::{self, Intent};
 
-/// Also the pause between two batches, which leaves the nodes time for reads.
+/// The pause between rounds. Each round re-encrypts at most one batch of secrets, so the pause leaves the nodes time
+/// for reads.
 const EVERY: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a pass that re-encrypted secrets. A request in flight during the rotation may still add a secret

@@ -88,7 +88,8 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
             round = Round::Failed;
         }
     }
-    // An order that was no longer due changes nothing, and must not be repeated at once.
+    // An order that was no longer due changes nothing. Count such a round as failed, so that the loop pauses before it
+    // plans the same order again.
     match context.consensus.published().state.revision > state.revision {
         true => round,
         false => Round::Failed,

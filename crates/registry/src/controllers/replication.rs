@@ -20,9 +20,11 @@ use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(100);
-/// A shorter timeout would only queue the same transition again after the first proposal.
+/// The timeout of a proposal. It is long, because giving up early would only queue the same transition again behind the
+/// first proposal.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a report's response waits for commits. The response renews a lease, so a slow disk must not delay it long.
+/// How long the response to a member's report waits for commits. The response renews a lease, so a slow disk must not
+/// delay it long.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The most transitions committed in a row. The next report or tick continues.
 const TRANSITIONS_MAX: usize = 8;
@@ -95,7 +97,8 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
     let group = state.groups.get(name)?;
     if state.is_external(name) {
-        // A new leader first gives the acting agent time to reach it.
+        // Plan no handover right after an election: the agent that manages the server needs time to report to the new
+        // leader.
         let view = context.replication.view(group);
         let view = view.filter(|view| view.seen.leader_age_ms >= LEASE_EXPIRED_MS)?;
         return Some(Advance {

@@ -68,7 +68,8 @@ impl ReplicationTracker {
 
     /// Records a report. Returns `None` unless this node is the leader.
     pub fn note(&self, member: &Name, report: Report, details: ReportDetails) -> Option<Receipt> {
-        // An old primary that cannot be stopped goes on reporting, and must not hold up its own replacement.
+        // Only the member that the State names as the group's leader renews the lease. An old primary that cannot be
+        // stopped goes on reporting, and renewing its lease would hold up its replacement.
         let state = &self.consensus.published().state;
         let is_leader = |group: &Group| state.replication_of(group).leader(group) == Some(member);
         let renews_lease =
@@ -84,7 +85,8 @@ impl ReplicationTracker {
         self.in_this_term(|memory| memory.term)
     }
 
-    /// The leader's view of a group. Read the State first, so that the view includes every lease granted before it.
+    /// The leader's view of a group. Callers must read the State before they call this, so that the view includes every
+    /// lease that was granted before that State.
     pub fn view(&self, group: &Group) -> Option<LeaderView> {
         let mut view = self.in_this_term(|memory| memory.view(group, Instant::now()))?;
         let state = &self.consensus.published().state;

@@ -90,7 +90,8 @@ async fn check(
             principal: own.principal.clone(),
             sessions: vec![id.clone()],
             why: why.clone(),
-            // An older session may only have expired at the provider, so the person's newest one decides.
+            // Mark the person as refused only if this is their newest session. The provider may refuse an older session
+            // merely because it has expired there.
             is_refused: !state.identities.sessions.iter().any(|(other, known)| {
                 other != id
                     && known.principal == own.principal

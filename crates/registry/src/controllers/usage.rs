@@ -1,4 +1,5 @@
-//! Holds agents' usage reports and the questions queued for agents, and commits groups' shortages.
+//! Holds agents' usage reports and the questions queued for agents, and commits which groups are short of resources,
+//! such as disk space.
 //!
 //! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
 
@@ -35,7 +36,7 @@ pub struct UsageTracker {
 
 struct OpenQuestion {
     member: Name,
-    /// Taken when it is sent, so that no session is signalled twice.
+    /// The question, until it is sent. It is sent only once, because a question can cancel a database session.
     unsent: Option<ActivityQuestion>,
     answer: oneshot::Sender<MemberActivity>,
 }

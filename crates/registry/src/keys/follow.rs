@@ -136,7 +136,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Wipes the files of former providers. Describes a file with plain keys that is left, if there is one.
+    /// Wipes the files of former providers. If a file with unencrypted keys remains, returns a description of it, and
+    /// otherwise an empty string.
     fn remove_key_files(&mut self, ring: &Ring) -> String {
         let former = ring.former_files.iter().map(|file| Path::new(&file.path));
         let mut left = String::new();

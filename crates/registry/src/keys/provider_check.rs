@@ -40,7 +40,8 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         let reported = state.key_failures.get(&node.node_id).cloned().unwrap_or_default();
         let current = node.authority.ring().ring();
         if current != ring {
-            // The node has just decrypted the new ring, so no check is needed yet, unless an error is still reported.
+            // The node has just decrypted the new ring, so the next check can wait. But if the State still shows an
+            // error for this node, check at once to clear it.
             let pause = if reported.is_empty() { EVERY + STAGGER * position as u32 } else { Duration::ZERO };
             (ring, due) = (current, Instant::now() + pause);
         }

@@ -4,12 +4,12 @@ use reeve_pki::RESERVED_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Descriptors reserved for the log, snapshots, the archive and peers, which a node cannot run without. It also covers
-/// the connections reserved for agents and nodes when the API listener is full.
+/// Descriptors reserved for the log, snapshots, the archive and peers, which a node cannot run without. The number
+/// includes the extra connections that a full API listener still accepts from agents and nodes.
 const KEPT: usize = 512 + RESERVED_MAX;
 
-/// Raises the open-file limit to its maximum, and returns how many API connections fit in it, up to `wanted`.
-/// The web listener gets `for_web` descriptors, but no more than a quarter.
+/// Raises the open-file limit to its maximum, and returns how many API connections fit in it, up to `wanted`. The web
+/// listener gets `for_web` descriptors, but no more than a quarter of the limit.
 pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

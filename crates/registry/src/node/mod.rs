@@ -47,7 +47,8 @@ use crate::watch::WatchHub;
 use crate::{api, backup, notify};
 use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 
-/// Runs until a signal arrives, then transfers leadership and drains. Consensus and the peer listener run on `home`.
+/// Runs until a signal arrives, then transfers leadership and drains. Consensus and the peer listener run on the
+/// runtime `home`.
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     rejoin::check(&config.data_dir)?;
     let node_id = node_id(&config)?;
@@ -342,7 +343,8 @@ async fn serve_http(
 async fn wait_for_stop() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    // Report readiness without waiting for a quorum, which would block the boot of the first node to restart.
+    // Report readiness without waiting for a quorum. After a full outage, that wait would block the boot of the first
+    // machine to come back.
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         warn!(%error, "cannot tell systemd that the node is ready");
     }

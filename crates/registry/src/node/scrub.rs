@@ -15,7 +15,8 @@ use crate::NodeContext;
 use crate::archive::CheckCursor;
 use crate::config::Scrub;
 
-/// The delay before a check that a read requested. Failed reads are retried soon, and should share one check.
+/// The delay before the archive is checked after a read has found damage. Callers retry failed reads soon, and the
+/// delay lets those retries share one check.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after an archive check fails, as on a full disk. It is short, because lookups cannot return "not found"
 /// until a check has finished.

@@ -56,7 +56,8 @@ pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Durati
         warn!("stopping: a background task did not finish in time");
     }
     // An archive that is not open yet needs no flush. Its buffered changes are still in the log, because no snapshot is
-    // taken before they are flushed. Changes before a snapshot from the leader are fetched after the next start.
+    // taken before they are flushed. If the node has installed a snapshot from the leader, the changes before that
+    // snapshot are fetched from a peer after the next start.
     if node.archive.is_open() {
         let flushed = node.archive.flush_durable();
         flushed.context("the archive was not flushed")?;

@@ -186,8 +186,9 @@ impl DeliveryProgress {
 
 /// The earliest revision with undelivered alerts, and those alerts.
 ///
-/// Before the first delivery ever, it returns the preceding revision and no alerts. Committing that turns on delivery
-/// tracking in the State, so that the resolution of a delivered alert is never dropped.
+/// If no delivery was ever recorded, returns the revision before that one, and no alerts. The caller commits that
+/// revision as delivered, which turns on delivery tracking in the State. Tracking must be on before the first alert is
+/// sent, or the State could drop that alert's resolution unsent.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     let pending = alert::undelivered(state);
     let first = pending.first()?.turned;

@@ -63,7 +63,8 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         ("description", alert.detail.clone()),
         ("runbook_url", settings.runbook(kind)),
     ]);
-    // Not labels: receivers identify an alert by its labels, and these may change while it is open.
+    // These are annotations and not labels, because they may change while the alert is open. Receivers identify an
+    // alert by its labels.
     annotations.extend(names.tenant.map(|id| ("tenant_id", id.to_string())));
     annotations.extend(names.slug.map(|slug| ("tenant_slug", slug.to_string())));
     annotations.extend(names.group.map(|name| ("group", name.to_string())));

@@ -1,4 +1,5 @@
-//! Maps each RPC to the permission that roles need, and to its policy action with that action's groups and description.
+//! Maps each RPC to the permission that roles need, and to its policy action. Each action has a name, belongs to action
+//! groups, and has a description for approvers.
 //!
 //! The match is exhaustive, so a new RPC fails the build here.
 
@@ -11,7 +12,7 @@ use reeve_proto::Rpc;
 const READ: &str = "read";
 const CHANGE: &str = "change";
 /// The actions that can lose a tenant's data or backups. A call that does so only with some arguments is not in this
-/// group. Instead, its command implies another action that is.
+/// group. With those arguments, the call is also checked as a second action, and that action is in this group.
 const DESTROY: &str = "destroy";
 /// The actions that give the caller a tenant's data.
 pub(super) const DATA: &str = "data";
@@ -313,7 +314,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::MigrationCheckDrift => change(ChangeTenant, "schema.check_drift", "check {} for schema drift"),
         Rpc::MigrationStartRollout => change(ChangeTenant, "rollout.start", "start a rollout to {}"),
         Rpc::MigrationManageRollout => change(ChangeTenant, "rollout.pause", "pause a rollout to {}"),
-        // The caller's command can read every row, as an export does.
+        // These calls run a program of the caller's choice, which can read every row, as an export does.
         Rpc::MigrationBuildTemplate =>
             Row::new(ExportTenant, "rollout.build_template", &[CHANGE, DATA], "build a schema template with a command of their own"),
         Rpc::MigrationExecRollout =>
@@ -370,7 +371,8 @@ fn row(rpc: Rpc) -> Row {
     }
 }
 
-/// Additional actions for calls that make several kinds of change. A command's description or effect selects them.
+/// Additional actions for calls that make several kinds of change. Which of them applies depends on the command that
+/// the call proposes.
 #[rustfmt::skip]
 pub(super) fn variants() -> Vec<Row> {
     use Action::*;

@@ -57,7 +57,8 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
 
 /// Returns why the holder of a token or a session may not make this call.
 pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
-    // Control of the key provider or the recovery key would let the caller decrypt a snapshot, and so the CA's key.
+    // Control of the key provider or the recovery key would let the caller decrypt a snapshot, and so obtain the CA's
+    // key.
     if matches!(rpc, Rpc::KeySetKeyProvider | Rpc::KeySetRecoveryKey) {
         return Err(
             "a session or an API token cannot choose what protects the keys; use an enrolled admin's certificate",
@@ -66,8 +67,8 @@ pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     check_limited_token(state, caller, rpc)
 }
 
-/// Refuses a tenant-scoped API token every call that could show or change anything outside its scope. Reads are
-/// refused unless they are listed here.
+/// If the caller's API token is limited to some tenants, refuses every call that could show or change anything outside
+/// that scope. Reads are refused unless they are listed here.
 fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
     let principal = caller.secret_hash().and_then(|_| state.principals.get(&**caller.id()));
     if principal.is_none_or(|principal| principal.scope == Scope::Fleet) {

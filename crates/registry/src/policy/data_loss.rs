@@ -1,4 +1,4 @@
-//! Finds the pushed files that drop data, among those that a migration or a rollout runs.
+//! Finds the statements that drop data, called losses, in the pushed files that a migration or a rollout would run.
 //!
 //! The registry parses the files itself, because it could not trust a flag that the pushing client sets.
 
@@ -15,7 +15,8 @@ use reeve_domain::{State, Tenant};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Kind, callbacks, chunks};
 
-/// Larger files are not parsed, and count as dropping data. The leader parses while it checks a proposal.
+/// Larger files are not parsed, and count as dropping data. The limit is needed because the leader parses files while
+/// it checks a proposal.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const CACHED_MAX: usize = 50_000;
 /// The most objects listed for one file. `OBJECT_CHARS_MAX` limits the length of each name.
@@ -57,7 +58,8 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     of_channel(state, channel, from + 1..=rollout.to, repeats)
 }
 
-/// The losses in a push's changed files that an open rollout or migration would run without another call.
+/// The losses in the files that a push changes. Only files that an open rollout or migration would run count, because
+/// no further call is checked before they run.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)

@@ -60,7 +60,7 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
 }
 
 impl Effects {
-    /// The actions in `destroy` that it amounts to, in addition to its own.
+    /// The destructive actions that the command amounts to, in addition to its own action.
     pub fn destructive(&self) -> BTreeSet<&'static str> {
         let others = self.others.iter().map(|(action, _)| action);
         let mut all: BTreeSet<&str> = self.implied.iter().chain(others).copied().collect();
@@ -174,7 +174,7 @@ impl Effects {
         self.others.push((action, Resource::default()));
     }
 
-    /// A new tenant may be placed in any of its regions.
+    /// Adds the new tenant once for each of its regions, because it may be placed in any of them.
     fn create(&mut self, order: &Create) {
         for region in &order.regions {
             let new = Resource {

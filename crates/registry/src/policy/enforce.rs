@@ -55,14 +55,17 @@ pub struct Need {
     files: Option<Hash>,
     /// Such as `remove the label env=prod`.
     label_changes: BTreeSet<String>,
-    /// Whether the change frees the tenant from a rule. The approval is then for exactly these label changes.
+    /// Whether a policy rule would no longer apply to the tenant after the change. The approval is then for exactly
+    /// these label changes.
     lifts_rule: bool,
-    /// When the requester got its name, if another identity may have had that name before.
+    /// When the requester got its name. Set if another identity may have had that name before, so that the requester
+    /// cannot use that identity's approvals.
     requester_since: Option<Stamp>,
 }
 
 impl Need {
-    /// The hash that an approval is bound to: the request's fields, and the tenants, files and losses they now select.
+    /// The hash that an approval is bound to: the request's fields, and the tenants, migration files and data losses
+    /// that those fields select in the current State.
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
@@ -98,7 +101,8 @@ impl Need {
             let id = identity::profile::short_id(&order.principal);
             words += &format!(" ({id} becomes {})", order.profile);
         }
-        // Name the sink here. The approver sees the request's fields truncated, and long masking rules could hide it.
+        // Name the sink here. The approver sees the request's fields truncated, and long masking rules could push the
+        // sink out of view.
         if let Command::Cdc(cdc::Order::Create(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }
@@ -262,7 +266,8 @@ fn evaluate(
         let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
         tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
     }
-    // Add these only from release 0.3 on, because an older leader would compute a different content hash.
+    // Set the following fields only from release 0.3 on. They are part of the approval's content hash, and an older
+    // leader would compute a different content hash.
     if let Some(need) = &mut tally.need
         && state.cluster.version >= version::RELEASE_0_3
     {
@@ -340,7 +345,8 @@ impl Tally<'_> {
         Ok(())
     }
 
-    /// A change that frees the caller from a rule is treated like the action that the rule restricts.
+    /// Checks a change of a tenant's attributes after which a rule would no longer apply. If the rule forbids an
+    /// action, the change is forbidden too. If the rule requires approval, so does the change.
     fn check_escape(
         &mut self,
         before: &Resource,

@@ -33,7 +33,8 @@ struct ForwardedCaller {
     /// Omitted for a caller with an enrolled certificate, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
-    /// Omitted unless policies apply. They apply only once every node knows this field.
+    /// Omitted unless policies apply. Older nodes reject unknown fields, but policies apply only once every node knows
+    /// this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     call: Option<CheckedCall>,
 }

@@ -195,7 +195,8 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        // A role that may only request this access may do so for the tenants that it may read.
+        // Some roles lack this permission but may request it from an admin. They may request it for any tenant that
+        // they may read.
         let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         role::decide(*role, scope, action, tenant) == Decision::Permit
     }

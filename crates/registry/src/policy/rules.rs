@@ -95,7 +95,8 @@ pub fn subject(principal: &Principal, caller: &Caller) -> Subject {
     }
 }
 
-/// `ann` for an enrolled person or service. Other kinds keep their prefix, as in `token/ci`, so names cannot collide.
+/// A principal's name in policies: the bare name, such as `ann`, for an enrolled person or service. Other kinds keep
+/// their prefix, as in `token/ci`, so names cannot collide.
 pub fn name_of(principal: &str) -> &str {
     let path = principal.splitn(4, '/').nth(3).unwrap_or(principal);
     path.strip_prefix("person/").or(path.strip_prefix("svc/")).unwrap_or(path)

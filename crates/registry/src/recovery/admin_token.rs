@@ -206,8 +206,8 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         former: None,
         external: false,
     };
-    // A new leader's first entries carry the log's previous time. After a long outage, a token created with that time
-    // has already expired, so retry until it is valid.
+    // A new leader stamps its first entries with the log's last time, not the current time. After a long outage, a
+    // token created with that time has already expired. So create it again until it is valid.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
         let published = node.consensus.published();

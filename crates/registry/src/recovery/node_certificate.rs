@@ -1,7 +1,7 @@
 //! Replaces the expired certificate of a stopped node, with the issuing key in its own data.
 //!
-//! No quorum is needed, because nodes with expired certificates cannot form one. The certificate is short-lived: the
-//! node exchanges it for an ordinary, audited one as soon as there is a leader.
+//! This must work without a quorum, because nodes with expired certificates cannot form one. The certificate is
+//! short-lived: the node exchanges it for an ordinary, audited one as soon as there is a leader.
 
 use std::time::SystemTime;
 

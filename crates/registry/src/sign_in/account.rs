@@ -60,8 +60,8 @@ impl Account {
         Ok(Account { groups_in_user_info, ..Account::of(sso, &claims) })
     }
 
-    /// Builds the account from user info, when a recheck has no ID token. Missing groups prove nothing if the provider
-    /// lists them only in ID tokens.
+    /// Builds the account from user info, when a recheck has no ID token. Some providers list groups only in ID tokens.
+    /// With those, user info without groups does not show that the person has none, so it is an error.
     pub(super) fn of_user_info(
         sso: &Sso,
         claims: &Value,
@@ -120,7 +120,8 @@ fn is_true(value: &Value) -> bool {
     *value == true || *value == "true"
 }
 
-/// Adds what the ID token lacks. An address and its verification come from the same source.
+/// Adds what the ID token lacks. `email` and `email_verified` are always taken together, so that one source cannot
+/// vouch for the other's address.
 fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
     for name in [sso.groups_claim.as_str(), &sso.name_claim, "name", "given_name", "family_name"] {
         if let (None, Some(value), false) = (claim(claims, name), claim(more, name), name == "email") {
@@ -146,7 +147,8 @@ pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Val
 }
 
 /// Entra ID leaves the groups out of a token if there are more than 200. Microsoft Graph lists them, at the host of the
-/// userinfo endpoint. The link in the token is not followed, so the access token goes to no further host.
+/// userinfo endpoint. The ID token has a link to the list, but that link is not followed, so that the access token is
+/// sent to no other host.
 async fn graph_groups(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
     let failed = |cause: String| {
         Error::Rejected(format!(

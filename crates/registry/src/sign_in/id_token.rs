@@ -40,7 +40,8 @@ pub(super) fn verify(
     }
 }
 
-/// Verifies a logout token for either of Reeve's clients. It needs no expiry, as it ends only sessions older than it.
+/// Verifies a logout token for either of Reeve's clients. The token needs no expiry, because it ends only sessions that
+/// began before it was issued.
 pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logout, Error> {
     let invalid = |why: &str| Error::Refused(format!("the logout token {why}"));
     let mut clients = vec![sso.client_id.as_str(), &sso.cli_client_id];

@@ -24,7 +24,8 @@ pub struct SignIns {
     /// Where browsers reach this node, without a trailing slash. None if it has no web listener.
     pub web_url: Option<String>,
     pub workloads: workload::Verifier,
-    /// When this node last saw each session in use. The log records that only occasionally, and never without a quorum.
+    /// When this node last saw each session in use. The Raft log records a session's use only occasionally, and never
+    /// without a quorum.
     last_used: Mutex<HashMap<SessionId, Stamp>>,
 }
 

@@ -1,4 +1,5 @@
-//! Computes quantiles of the most recent flush durations. The histogram cannot, as it covers the whole uptime.
+//! Computes quantiles of the most recent flush durations. The Prometheus histogram cannot provide them, because it
+//! covers the whole uptime.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;

@@ -122,7 +122,8 @@ pub struct Metrics {
     alert_deliveries: Family<SingleLabel, Counter>,
     pub backup_every_seconds: Gauge,
     pub backup_last_success: Gauge,
-    /// Until the first listing of the backup store, 0 in `backup_last_success` means unknown. Not exported.
+    /// Whether the backup store has been listed yet. Until then, 0 in `backup_last_success` means unknown. Not
+    /// exported.
     pub backup_store_listed: AtomicBool,
     pub backup_failures: Counter,
     backup_failing: GaugeTable<1>,

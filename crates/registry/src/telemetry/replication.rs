@@ -109,7 +109,8 @@ impl ReplicationMetrics {
             if replication.has_primary() && failover::is_expected(group, &replication, now) {
                 can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
             }
-            // The primary reports the slots, and the position that lags are measured against.
+            // Slots and lag are known only if the primary has reported: it owns the slots, and lag is measured against
+            // its WAL position.
             let is_reported = shown.members.iter().any(|m| m.role() == MemberRole::Primary);
             for member in shown.members.iter().filter(|m| m.name != group.primary.as_str()) {
                 let labels = || [of_group(), ("agent", member.name.clone())];

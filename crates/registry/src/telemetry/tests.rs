@@ -61,7 +61,8 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     assert_eq!(pages, expected, "pages, and alerts with their symptoms");
 }
 
-/// The runbook and the anchor to which the page at an alert's public address links.
+/// Each alert has a stub page that links to a section of a runbook. Returns that runbook's name and the section's
+/// anchor.
 fn runbook_of(alert: &str) -> (String, String) {
     let page = read(&format!("docs/runbooks/{alert}.md"));
     let (symptom, anchor) = page

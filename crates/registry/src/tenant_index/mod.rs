@@ -32,7 +32,8 @@ const ACCENTS: [(char, &str); 9] = [
     ('y', "ỳýỷỹỵÿ"),
 ];
 
-/// A search first scans this many tenants in order. If a tenth match, scanning on is faster than sorting all matches.
+/// A search first scans this many tenants in order. If over a tenth of them match, continuing the scan is faster than
+/// finding all matches by trigram and sorting them.
 const SAMPLE: usize = 500;
 
 /// The index of one node. Cheap to clone.

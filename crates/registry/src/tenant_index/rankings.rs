@@ -16,7 +16,8 @@ const IDS_MAX: usize = 2_000_000;
 
 /// All tenants at one moment, the highest load first.
 pub(crate) struct Ranking {
-    /// It is random, so that another leader does not mistake it for the id of one of its own rankings.
+    /// Identifies the ranking in page tokens. The id is random, so that a token from an earlier leader matches none of
+    /// a new leader's rankings.
     pub id: u64,
     pub tenants: Vec<TenantId>,
     by: By,

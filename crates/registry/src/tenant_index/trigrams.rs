@@ -5,7 +5,8 @@ use std::hash::Hash;
 
 type Trigram = [u8; 3];
 
-/// Texts by key. Adding a text appends a slot, and removing one leaves a gap. It is compacted when half are gaps.
+/// Texts by key. Adding a text appends a slot, and removing one leaves a gap. The index is rebuilt when over half of
+/// the slots are gaps.
 pub(super) struct Trigrams<K, T> {
     slots: Vec<Option<T>>,
     slot_of: HashMap<K, u32>,

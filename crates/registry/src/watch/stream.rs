@@ -74,7 +74,8 @@ impl Subscription {
         })
     }
 
-    /// Copies the next batches. A stream that is still catching up may be far behind, but one that was live may not.
+    /// Copies the next batches. A stream that is still catching up may be any distance behind. Once it has caught up,
+    /// falling more than `QUEUE_MAX` behind is an error.
     fn take(&mut self) -> Result<(), ()> {
         let window = self.window.read();
         if window.check(self.cursor).is_err() {

@@ -1,4 +1,4 @@
-//! The most recent revisions, in order, each encoded once for all unrestricted watchers.
+//! The most recent revisions, in order, each encoded once for all watchers that may see every tenant.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +36,8 @@ impl Batch {
         Batch { revision, events, wire: Mutex::default() }
     }
 
-    /// The encoded batch for unrestricted watchers on a network. The first caller encodes it, and later ones share it.
+    /// The encoded batch for a network's watchers that may see every tenant. The first caller encodes it, and later
+    /// ones share it.
     pub fn wire(&self, network: &str, encode: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         let mut wire = self.wire.lock();
         if let Some((_, bytes)) = wire.encoded.iter().find(|(known, _)| **known == *network) {

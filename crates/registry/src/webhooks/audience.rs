@@ -61,7 +61,8 @@ impl<'a> Audience<'a> {
             }
     }
 
-    /// Applies the same rule as the list of approvals. For an approval no longer in the State, the tenants are unknown.
+    /// Applies the same rule as the list of approvals. If the approval is no longer in the State, its tenants are
+    /// unknown. The creator then needs the `ReadAccess` permission, and no policy may hide any tenant from them.
     fn sees_approval(&self, id: &ApprovalId) -> bool {
         let allows = |action| role::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {

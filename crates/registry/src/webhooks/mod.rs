@@ -31,7 +31,8 @@ use send::Sender;
 const POLL_EVERY: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
-/// A busy webhook commits earlier, so that a new leader's starting point is still in the event log.
+/// Progress is committed early after this many events. The event log keeps only recent events, and a new leader must
+/// still find the committed position in it.
 const COMMIT_AFTER_EVENTS: u64 = 1_000;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -130,8 +130,8 @@ impl IntegrityHandler {
     }
 }
 
-/// The databases that a request names and its caller may see. A `None` entry stands for the server's data outside
-/// tenants' databases.
+/// The databases that a request names and its caller may see. A `None` entry stands for the rest of the server's data:
+/// shared catalogs, templates, and databases that a restore replaced.
 fn select<'a>(
     state: &'a State,
     call: &AdmittedCall,
@@ -155,8 +155,8 @@ fn select<'a>(
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
-            // Include the data outside tenants' databases only if no tenant is hidden. The result of that check may
-            // name the old database that a restore left behind for any tenant.
+            // Include the rest of the server's data only if no tenant is hidden. The result of that check may name the
+            // replaced database of any tenant.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }

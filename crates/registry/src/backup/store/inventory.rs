@@ -60,7 +60,8 @@ impl BackupStore {
             let files: Vec<_> = found.iter().filter(|(_, o)| **o == ObjectKind::File(slot)).collect();
             let name = match files.as_slice() {
                 [] => None,
-                // A slot's only file must be the marked one. With several files, read the marker.
+                // If a slot has only one file, the marker must name that file. So the marker is read only if there are
+                // several.
                 [(only, _)] => Some((*only).clone()),
                 _ => self.marked(slot).await?.map(|mark| mark.file),
             };
@@ -97,7 +98,8 @@ impl BackupStore {
         Ok(gone)
     }
 
-    /// Aborts abandoned uploads: those whose slot, or a later one, has a complete backup.
+    /// Aborts abandoned uploads. An upload is abandoned once there is a complete backup for the same slot or a later
+    /// one.
     pub async fn sweep_uploads(&self, seen: &Inventory) -> Result<usize, BackupStoreError> {
         let Some(newest) = seen.newest() else {
             return Ok(0);
@@ -129,8 +131,9 @@ impl Inventory {
         self.kept.len()
     }
 
-    /// The objects to delete, in order. First come backups beyond the `keep` newest or before `oldest`, but never the
-    /// newest one. Then come incomplete backups whose slot, or a later one, has a complete backup.
+    /// The objects to delete, in order. First come expired backups: those that are not among the newest `keep`, or
+    /// whose slot is before `oldest`. The newest backup never expires. Then come the remains of incomplete backups, up
+    /// to the slot of the newest complete backup.
     fn surplus(&self, keep: usize, oldest: Slot) -> Vec<String> {
         let Some(newest) = self.newest() else {
             return Vec::new();

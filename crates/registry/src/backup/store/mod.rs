@@ -1,7 +1,8 @@
 //! Writes scheduled registry backups to an object store, verifies them and marks them complete.
 //!
-//! A backup counts once a completion marker names it, and only a backup that was read back intact gets one. If two
-//! nodes write for the same slot, only one creates the marker. No object is ever overwritten.
+//! A backup counts as complete once a marker object names it. The marker is written only after the backup was read back
+//! intact. Each backup period, called a slot, has one marker. If two nodes write for the same slot, only one creates
+//! the marker. No object is ever overwritten.
 //!
 //! ```text
 //! write <file> under a unique name ─► read back, verify ─► create <slot>.kept if absent ─► delete old backups

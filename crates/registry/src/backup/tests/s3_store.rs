@@ -194,7 +194,8 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
     };
     tokio::spawn(axum::serve(listener, metadata).into_future());
 
-    // Opening fails for lack of keys, unless the environment has some that this store does not know.
+    // Opening normally fails, because no keys are configured. If the environment has AWS keys, opening succeeds, but
+    // the test server rejects those keys.
     if let Ok(store) = BackupStore::open(URL, &s3, "hospital", ID) {
         store.inventory().await.map(drop).unwrap_err();
     }

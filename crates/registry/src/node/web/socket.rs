@@ -54,8 +54,8 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.tcp).poll_flush(cx)
     }
 
-    /// Closing with unread input resets the connection. A client that is still sending an oversized body would then
-    /// see a broken pipe instead of the refusal.
+    /// Closes the write side, then discards input for a while. Closing with unread input would reset the connection. A
+    /// client that is still sending an oversized body would then see a broken pipe instead of the refusal.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Socket { tcp, lingering, .. } = self.get_mut();
         if lingering.is_none() {

@@ -96,7 +96,8 @@ fn add(path: &Path, name: &str, context: Context) -> Result<()> {
     contexts.save(path)
 }
 
-/// Removes a context whose cluster is gone, and restores from `before` the context that it replaced.
+/// Removes the context `name`, whose cluster is gone. `before` is the file's content from before that context was
+/// written. If it had a context of the same name, that one is restored.
 pub fn forget(name: &str, before: Contexts) -> Result<()> {
     forget_in(&path()?, name, before)
 }

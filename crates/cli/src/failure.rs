@@ -204,8 +204,8 @@ fn happened(message: &str, reason: Option<ErrorReason>) -> &str {
     what.unwrap_or(message)
 }
 
-/// Whether an `Unknown` status came from the registry. Transport errors have that code too, but with a source or no
-/// message.
+/// Whether the status has the code `Unknown` and came from the registry. A transport error can have that code too, but
+/// it has a source or an empty message.
 fn is_spoken_by_registry(status: &Status) -> bool {
     status.code() == Code::Unknown
         && std::error::Error::source(status).is_none()

@@ -44,8 +44,8 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
     Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
 }
 
-/// The path to replace, with symbolic links resolved. Refuses anything but a regular file, since root could replace a
-/// device.
+/// The path to replace, with symbolic links resolved. Refuses anything but a regular file. Otherwise a command run as
+/// root could replace a device such as /dev/null.
 pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),

@@ -1,7 +1,7 @@
 //! Starts the logs and the runtime, and runs the command.
 //!
-//! It is in the library because an `async fn` is compiled in the crate that polls it: a `main.rs` that ran futures would
-//! compile most of the program again.
+//! This code is in the library, and not in `main.rs`, to shorten the build. An `async fn` is compiled in the crate that
+//! polls it, so a `main.rs` that ran the futures would compile most of the program again.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub fn main() -> std::io::Result<ExitCode> {
-    // A second installation is refused and changes nothing.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     start_logs();
     let runtime = tokio::runtime::Runtime::new()?;

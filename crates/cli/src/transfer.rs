@@ -21,7 +21,7 @@ use crate::wait::{self, ExpectedOutcome};
 
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The timeout for each of the agent's addresses. The agent waits for a minute in total.
+/// The timeout for each of the agent's addresses. The agent waits for a connection for one minute in total.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the agent's reason for ending a transfer.
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ pub(crate) enum Stopped {
     Here(Failure),
 }
 
-/// Connects, and lets `transfer` send or receive. If that fails here or is interrupted, the operation is cancelled.
+/// Connects to the agent, and lets `transfer` send or receive. On a failure or Ctrl-C, cancels the operation.
 pub(crate) async fn run(
     session: &Session,
     operation: &str,
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         }
     };
     cancel(session, operation, "its client stopped the transfer").await?;
-    // Wait for the undo: an import holds its slug until then, and the user may repeat the command at once.
+    // Wait until the operation is undone. Until then an import keeps its slug, so an immediate retry would fail.
     let _ = tokio::time::timeout(UNDO_TIMEOUT, wait::quietly(session, operation)).await;
     Err(failure)
 }
@@ -150,7 +150,8 @@ async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Fai
     }
 }
 
-/// Presents the user's certificate, and verifies the database server's as libpq would.
+/// A TLS connector that presents the user's certificate. It verifies the agent's certificate and host name against the
+/// cluster's roots.
 pub(crate) fn connector(session: &Session) -> Result<TlsConnector, Failure> {
     let files = session.meant()?;
     let config = || -> anyhow::Result<ClientConfig> {

@@ -19,7 +19,7 @@ pub struct Verb {
     pub needs_reason: bool,
 }
 
-/// What a verb does. `Changes` and `Destroys` require `--dry-run`, and the others have none.
+/// What a verb does. `Changes` and `Destroys` verbs must have a `--dry-run` flag, and other verbs must not.
 #[derive(Clone, Copy)]
 enum Effect {
     Reads,
@@ -288,7 +288,7 @@ pub fn find(path: &str) -> Option<&'static Verb> {
     VERBS.iter().find(|verb| verb.path == path)
 }
 
-/// Adds the table's aliases to `command` and all commands below it. `path` is the words that lead to `command`.
+/// Adds the table's aliases to `command` and all commands below it. `path` names `command`, as in `tenant ls`.
 pub fn add_aliases(command: Command, path: &str) -> Command {
     let aliases = find(path).map(|verb| verb.aliases).unwrap_or_default();
     command.visible_aliases(aliases.iter().copied()).mut_subcommands(|below| {
@@ -306,8 +306,8 @@ impl Verb {
         Verb { aliases, ..self }
     }
 
-    /// Allows `--columns`, which every named list has anyway. Use it only for verbs that change nothing, because an
-    /// unknown column is detected after the verb has run.
+    /// Allows `--columns`. Verbs that support `-o name` allow it anyway. Use this only for verbs that change nothing,
+    /// because an unknown column is detected only after the verb has run.
     const fn columns(self) -> Verb {
         Verb { has_columns: true, ..self }
     }

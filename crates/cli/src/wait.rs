@@ -31,7 +31,7 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// A watch that sends nothing for this long is reopened, possibly on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Whether a changing verb waits.
+/// Whether a command waits for the operation that it starts.
 #[derive(Clone, Debug, Args)]
 pub struct WaitArgs {
     /// Wait for the operation to finish, and show each step (the default)
@@ -113,7 +113,7 @@ pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operat
 async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v1::Operation, Failure> {
     let api = session.api()?;
     let (advanced, has_limit) = (Notify::new(), !progress.has_no_limit);
-    // Without --timeout, the wait lasts as long as a long step advances.
+    // Without --timeout, the default limit starts again whenever the operation makes progress.
     let stalled = async {
         match session.flags().timeout {
             Some(timeout) => tokio::time::sleep(timeout).await,
@@ -233,7 +233,7 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
-    /// What it waits for in the queue, or the clients that a rotation waits for.
+    /// What the operation waits for in the queue, or the clients that a password rotation waits for.
     waits_for: String,
     /// Whether to print the operation as JSON after each change.
     tells_all: bool,
@@ -339,7 +339,7 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
-    // This step runs once for each version.
+    // `change_schema` runs once for each version, so further attempts without an error are not retries.
     let repeats = step.name == "change_schema" && step.error.is_empty();
     if step.attempt > 1 && !repeats {
         description.push_str(&format!(", attempt {}", step.attempt));

@@ -77,7 +77,7 @@ pub async fn finish(
     trial.answer(session, would, operation, wait, ExpectedOutcome::Done).await
 }
 
-/// Prints a dry run's result. The table format shows only the sentence `would`.
+/// Prints a dry run's result. The table format shows only the sentence in `would`; the other formats add `result`.
 pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<(), Failure> {
     show(session, would, Page::default(), result)
 }

@@ -30,7 +30,7 @@ const LOWER_CASE: [&str; 20] = [
     "backup",
     "store",
 ];
-/// Commands whose `name` argument is lower case too. In other commands, `name` is a context, which is case-sensitive.
+/// Commands whose `name` argument is always lower case. Elsewhere, `name` may name a context, which is case-sensitive.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
@@ -83,7 +83,7 @@ pub fn forgiving(command: Command) -> Command {
     command.mut_subcommands(forgiving)
 }
 
-/// A tenant may be named by a header or a subject, whose case matters.
+/// Converts to lower case, except a tenant selector with a header or a subject, which is case-sensitive.
 fn lower_case(text: &str) -> String {
     match text.starts_with("header:") || text.starts_with("subject:") {
         true => text.to_owned(),
@@ -91,7 +91,7 @@ fn lower_case(text: &str) -> String {
     }
 }
 
-/// Replaces the API's field in a refusal by the argument that filled it.
+/// Rewrites an error that names a field of the API, so that it names the argument that filled the field.
 pub fn name_in(failure: &mut Failure, root: &Command, matches: &ArgMatches) {
     let Some(field) = failure.field.clone() else {
         return;

@@ -30,7 +30,7 @@ const CONNECT: &str = "use 'reeve psql TENANT'; 'reeve url TENANT' prints a conn
 const MIGRATE: &str = "use 'reeve rollout start' for many tenants, or 'reeve tenant migrate TENANT' for one";
 const EXPORT: &str = "use 'reeve tenant export TENANT'";
 
-/// The command (empty at the top level), the words guessed after it, and the tip.
+/// Each entry has a command (empty at the top level), the words that users guess after that command, and the tip.
 const TIPS: &[(&str, &[&str], &str)] = &[
     ("", &["logs", "log", "events", "tail"], LOGS),
     ("", &["ls", "list", "get", "ps", "apps", "databases", "db"], "use 'reeve tenant ls'"),
@@ -164,7 +164,7 @@ fn correction(path: &str, command: &Command, word: &str, next: Option<&str>) -> 
         }
         return Some(words);
     }
-    // `reeve get tenants` does not mean `reeve status`.
+    // Synonyms do not apply at the top level, where they would turn `reeve get tenants` into `reeve status`.
     let verb = synonym(command, word).filter(|_| !path.is_empty())?;
     Some(vec![verb.get_name().to_owned()])
 }

@@ -66,7 +66,7 @@ pub struct MoveArgs {
 }
 
 impl MoveArgs {
-    /// `None` without flags, so that the request is the same as an earlier release's.
+    /// `None` if no flag was given, so that the request is the same as one from an earlier release of this program.
     pub fn wire(self) -> Option<v1::MoveOptions> {
         let options = v1::MoveOptions {
             offline: self.offline,
@@ -78,7 +78,7 @@ impl MoveArgs {
         (options != v1::MoveOptions::default()).then_some(options)
     }
 
-    /// Refuses the flags that an older registry would ignore. Its moves are all offline, and begin at once.
+    /// Refuses the flags that a registry before release 0.3 would ignore. Such a registry moves offline, and at once.
     pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
         let ignored = match self.switching {
             _ if self.online_only => "--online-only",

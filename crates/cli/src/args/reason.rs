@@ -1,4 +1,4 @@
-//! `--reason` for the commands that destroy or read data, and whose requests have no field for one.
+//! `--reason` for the commands that destroy or read data, but whose requests have no field for a reason.
 
 use clap::{Arg, ArgMatches, Command};
 
@@ -6,7 +6,7 @@ use crate::verbs;
 
 const ID: &str = "reason";
 
-/// Adds the flag to the verbs that `verbs::VERBS` marks. `path` is the words that lead to `command`.
+/// Adds the flag to each verb that has `needs_reason` in `verbs::VERBS`. `path` names `command`, as in `tenant delete`.
 pub fn add(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());

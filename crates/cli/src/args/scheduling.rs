@@ -42,7 +42,7 @@ impl SchedulingArgs {
         SchedulingArgs { queue: true, order: PriorityArgs { priority: Priority::Normal } }
     }
 
-    /// `None` without flags, so that the request is the same as an earlier release's.
+    /// `None` if no flag was given, so that the request is the same as one from an earlier release of this program.
     pub fn wire(self) -> Option<v1::Turn> {
         let priority = match self.order.priority {
             Priority::Urgent => operation::Priority::Urgent,

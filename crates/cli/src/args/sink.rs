@@ -9,7 +9,7 @@ use reeve_client::v1;
 use crate::failure::Failure;
 use crate::files;
 
-// The fields have the names of the API's, so that a refusal names the flag.
+// The fields are named as in the API, so that `flags::name_in` can replace a field in an error by its flag.
 #[derive(Debug, Args)]
 pub(crate) struct CredentialArgs {
     /// A PEM file with the CAs to trust, instead of the public ones and the sending host's

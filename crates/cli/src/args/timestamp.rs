@@ -36,7 +36,7 @@ impl TimeArg {
         }
     }
 
-    /// The instant, and a line that says how the text was understood. `None` for `latest` in an empty window.
+    /// The instant, and a line that says how the text was understood. `None` for `latest` if no time can be restored.
     pub fn resolve(&self, window: &RestoreWindow) -> Option<(Timestamp, String)> {
         let time = self.fixed().or_else(|| {
             let end = window.ranges.last()?.end_time?;
@@ -51,7 +51,7 @@ impl TimeArg {
         Some((time, format!("--time '{}' means {time}{how}", self.text)))
     }
 
-    /// How the text was understood, where `latest` means the end of a WAL archive.
+    /// Says how the text was understood, for a command in which `latest` means the end of a WAL archive.
     pub fn explain_for_archive(&self) -> String {
         match self.resolve(&RestoreWindow::default()) {
             Some((_, line)) => line,
@@ -140,12 +140,12 @@ impl FromStr for Timestamp {
     }
 }
 
-/// Joins the words that people and PostgreSQL write: a date, a time, an offset and a zone.
+/// Converts a date, time, offset and zone, written as separate words by a person or by PostgreSQL, to RFC 9557.
 fn to_rfc9557(text: &str) -> String {
     let mut joined = String::new();
     for word in text.split_whitespace() {
         let upper = word.to_ascii_uppercase();
-        // "UTC+7" means east of Greenwich to people, and west to POSIX.
+        // Read "UTC+7" as east of Greenwich, as people do. In POSIX it means west.
         let offset = upper.strip_prefix("UTC").or(upper.strip_prefix("GMT")).unwrap_or(&upper);
         let has_offset = Pieces::parse(&joined).is_ok_and(|pieces| pieces.offset().is_some());
         joined += &match offset.as_bytes() {
@@ -153,7 +153,7 @@ fn to_rfc9557(text: &str) -> String {
             [b'0'..=b'9', ..] if offset == upper => format!("T{word}"),
             [b'+' | b'-', _] | [b'+' | b'-', _, b':', ..] => format!("{}0{}", &offset[..1], &offset[1..]),
             [b'+' | b'-', ..] => offset.to_owned(),
-            // As in "+0700 ICT".
+            // Ignore an abbreviation after an offset, as in "+0700 ICT".
             _ if has_offset && word.bytes().all(|b| b.is_ascii_uppercase()) && word.len() > 2 => {
                 String::new()
             }

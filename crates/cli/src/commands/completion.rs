@@ -24,7 +24,7 @@ pub struct Completion {
     shell: SupportedShell,
 }
 
-/// The shells that are tried.
+/// The shells for which completion is supported.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum SupportedShell {
     Bash,

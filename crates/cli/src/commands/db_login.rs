@@ -159,7 +159,7 @@ async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> 
     Ok(listed.logins.into_iter().map(Login::from).collect())
 }
 
-/// Revokes a login. It first tries to end it as the caller's own, which needs no permission.
+/// Revokes a login. First tries to release it as the caller's own login, because that needs no permission.
 async fn revoke(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
     if !validate_only {
         match personal::release(session, id).await {

@@ -66,7 +66,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     Credentials::from_pem(&finished.certificate_chain_pem, &own.key_pem, &roots)
         .map_err(|error| Failure::error("the registry's certificate is refused", error.to_string()))?;
     let [cert, key, ca] = files_of(&target.dir);
-    // Write the certificate first: it marks the folder as one that the next sign-in may replace.
+    // Write the certificate first. A later login overwrites the folder only if it finds an SSO certificate there.
     for (path, text) in [
         (&cert, finished.certificate_chain_pem.as_str()),
         (&key, own.key_pem.as_str()),

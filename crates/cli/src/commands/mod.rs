@@ -1,6 +1,7 @@
 //! One module for each noun that the user types, with its arguments, its calls and its views.
 //!
-//! A verb is under its noun: `reeve group drain` is in `group`. Only `app` and other commands import a command.
+//! A verb's code is in its noun's module: `reeve group drain` is in `group`. Only `app` and other commands import
+//! these modules.
 
 pub(crate) mod alert;
 pub(crate) mod allowed_host;

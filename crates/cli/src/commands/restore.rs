@@ -124,7 +124,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
         (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
-        // Send the id, so that a backup that finishes after the confirmation is not restored instead.
+        // Resolve `latest` to an id now. Otherwise a backup that finishes after the confirmation would be restored.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
             let point = format!("{} (backup {})", to_the_second(&time(backup.data_time)), backup.id);

@@ -137,7 +137,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         name,
         url: args.url,
         event_types: args.event_types,
-        // A registry of release 0.2 knows only this field.
+        // Send the CA in this field instead of in `credentials`, which a registry of release 0.2 does not know.
         ca_pem: std::mem::take(&mut credentials.ca_pem),
         credentials: Some(credentials).filter(|rest| *rest != v1::SinkCredentials::default()),
         validate_only: trial.dry_run,

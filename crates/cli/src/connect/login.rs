@@ -27,7 +27,8 @@ pub(crate) struct Login {
     pub ca_file: PathBuf,
 }
 
-/// The name of the context that `psql` and `url` use in place of `context`, if it exists.
+/// The name of the companion context that holds a service identity. If that context exists, `reeve psql` and
+/// `reeve url` read passwords with it instead of with `context`.
 pub fn sql_context(context: &str) -> String {
     format!("{context}-sql")
 }
@@ -35,7 +36,7 @@ pub fn sql_context(context: &str) -> String {
 pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
     let sql = sql_session(session);
     let login = fetch_as(session, sql.as_ref(), target).await?;
-    // psql replaces this process, so both identities are renewed now. The person's own may have expired.
+    // Renew both identities now, because psql will replace this process. Skip an identity that has already expired.
     for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
         used.renew().await.unwrap_or_else(|warning| session.say(&warning));
     }
@@ -52,7 +53,7 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
         };
     };
     read(sql, target).await.map_err(|failure| match failure.exit {
-        // The user never named this context, so point out that its rights or scope may be the cause.
+        // The `-sql` context was chosen automatically, so name it: its rights or scope may be the cause.
         Exit::Auth | Exit::NotFound => {
             let name = sql.flags().context.as_deref().unwrap_or_default();
             failure.doing(format!("context {name} cannot connect to {}", target.tenant))
@@ -70,7 +71,7 @@ fn sql_session(session: &Session) -> Option<Session> {
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
     let sql = Contexts::load(&context_file::path().ok()?).ok()?.contexts.remove(&name)?;
-    // During a CA rotation, one of the two contexts may not have both roots yet.
+    // One shared root is enough to show the same cluster. During a CA rotation, one context may lack the other root.
     let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
     let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
     if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {
@@ -103,7 +104,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
     })
 }
 
-/// The target's id or slug, as calls about one tenant need it. Only a domain has to be resolved for that.
+/// The target's id or slug, for calls that accept only those. A domain is resolved to the tenant's id.
 pub(crate) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
     match TenantId::parse(&target.tenant).is_ok() || reeve_domain::values::Slug::parse(&target.tenant).is_ok()
     {
@@ -117,7 +118,7 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
     let request = v1::ResolveRequest {
         claim: Some(reeve_convert::claim(selector.claim())),
         network: target.network.clone(),
-        // A follower may not yet have a tenant that was created a moment ago.
+        // Read linearizably, because a follower may not yet have a tenant that was created a moment ago.
         read: Some(v1::ReadLevel { level: Some(read_level::Level::Linearizable(Default::default())) }),
         ..Default::default()
     };
@@ -125,7 +126,8 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
     response.into_inner().resolution.ok_or_else(|| not_found(target))
 }
 
-/// Resolves a tenant id through a watch's initial listing. `Resolve` takes no ids, and a service may not read tenants.
+/// Resolves a tenant id through a watch's initial listing, because `Resolve` takes no ids and a service may not call
+/// `GetTenant`.
 async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
     let request = v1::WatchRequest { network: target.network.clone(), ..Default::default() };
     let response = session.api()?.resolver().watch(session.ask(request)).await?;
@@ -145,8 +147,8 @@ fn not_found(target: &Target) -> Failure {
         .fix("`reeve tenant ls` lists the tenants that you may see")
 }
 
-/// Reads the password, and releases it at once. A rotation waits for each reader of a password, and neither psql nor a
-/// printed URL could release it later.
+/// Reads the password, and at once tells the registry that it is no longer in use. Otherwise the next rotation would
+/// wait for this process, which will have exited or have been replaced by psql.
 async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
     let mut resolver = session.api()?.resolver();
     let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());
@@ -170,15 +172,15 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
     Ok(credential)
 }
 
-/// Stores the certificate next to the context file, under a name derived from its content, so that a printed URL stays
-/// valid.
+/// Stores the server's CA certificate next to the context file. The file is named after its content, so that a later
+/// certificate does not overwrite a file that a printed URL refers to.
 pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
     let path = context_file::path()?.with_file_name("server-ca").join(name);
     let store = || {
         if !fs::read(&path).is_ok_and(|stored| stored == pem.as_bytes()) {
             files::write_secret(&path, pem)?;
-            // It is public, and the application may run as another user.
+            // Let all users read the certificate. It is public, and the application may run as another user.
             fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
         }
         fs::canonicalize(&path)

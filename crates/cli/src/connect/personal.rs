@@ -1,4 +1,4 @@
-//! Asks the registry for a login that belongs to the caller alone.
+//! Asks the registry for a temporary database login that belongs to the caller alone.
 
 use std::time::Duration;
 

@@ -7,8 +7,9 @@ pub const CONNECT_TIMEOUT_S: &str = "3";
 
 /// The primary, then the standbys that keep up with it, then every other member of its group.
 ///
-/// libpq gives up at the first host that refuses the login, which a standby does until it has replayed the tenant and
-/// its password. A standby that keeps up has both, and is the one that a failover promotes.
+/// The order matters because libpq gives up at the first host that refuses the login. A standby refuses it until the
+/// standby has replayed the creation of the tenant and its password. A standby that keeps up has done so, and is also
+/// the one that a failover promotes.
 pub fn primary_first<'a>(primary: &'a v1::Endpoint, resolution: &'a v1::Resolution) -> Vec<&'a v1::Endpoint> {
     let mut servers: Vec<_> = resolution.members.iter().filter(|member| *member != primary).collect();
     servers.sort_by_key(|member| !resolution.read.contains(member));

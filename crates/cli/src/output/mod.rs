@@ -21,7 +21,8 @@ pub use escape::{printable, printable_lines, printable_with_colours};
 pub use humanize::{ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 
-/// A result as JSON. Text, YAML and shell variables are made from that, so their writers are compiled only once.
+/// Converts a result to a JSON value. JSON text, YAML and shell variables are all written from that value, so their
+/// writers are compiled once and not for each result type.
 pub trait ToJson {
     fn to_json(&self) -> Value;
 }

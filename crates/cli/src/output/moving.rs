@@ -1,4 +1,4 @@
-//! Output for a move, or an import that follows its source: its plan, its progress and its pause.
+//! Output for the plan, progress and pause of a tenant's move or of `tenant import --follow`.
 
 use std::fmt;
 
@@ -61,7 +61,7 @@ impl fmt::Display for MoveProgress {
         match (self.done_bytes, self.total_bytes) {
             (0, 0) => {}
             (done, 0) => parts.push(bytes(done)),
-            // The total is an estimate.
+            // The total is an estimate, so `done` can exceed it.
             (done, total) => parts.push(format!("{} of {}", bytes(done), bytes(total.max(done)))),
         }
         match (self.lag_bytes.map(bytes), self.lag_ms.map(short_time)) {
@@ -102,7 +102,7 @@ pub struct Plan {
     /// Why the move would fail, online or offline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Why the registry would refuse this caller's `reeve tenant move`. A drain may still move the tenant.
+    /// Why the registry would refuse `reeve tenant move` from this caller. A drain has other checks, and may succeed.
     #[serde(skip)]
     pub refused: Option<String>,
 }
@@ -120,7 +120,7 @@ impl From<&v1::MoveStatus> for Plan {
                 ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
-            // For an import, the client makes the plan, and follows the source only if that is possible.
+            // An import has no `from_group` and no plan. The CLI has already checked that it can be online.
             None if status.online => {
                 Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
             }
@@ -188,7 +188,7 @@ pub struct MoveStatus {
     /// The value of `--switch`.
     pub switch: String,
     pub switch_requested: bool,
-    /// Whether clients hold the tenant's new transactions.
+    /// Whether the client libraries are delaying the tenant's new transactions for the switch.
     pub holding: bool,
     pub progress: Option<MoveProgress>,
     /// The pause that was observed.
@@ -216,7 +216,7 @@ impl From<&v1::MoveStatus> for MoveStatus {
 }
 
 impl MoveStatus {
-    /// Its rows in an operation's page. Empty values are not shown.
+    /// The move's rows in an operation's page. Empty values are not shown.
     pub fn facts(&self) -> [(&'static str, String); 7] {
         let plan = &self.plan;
         let route = match self.from_group.as_str() {

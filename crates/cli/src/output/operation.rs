@@ -25,19 +25,19 @@ pub struct Operation {
     pub priority: String,
     pub create_time: String,
     pub end_time: String,
-    /// The backup that it takes or reads.
+    /// The backup that the operation takes or reads.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub backup_id: String,
-    /// That backup, or the restored database, holds what was committed by then.
+    /// The backup or the restored database holds everything that was committed by this time.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub data_time: String,
-    /// Such as tables that a restore brings back empty.
+    /// Warnings for the user, for example about tables that a restore brings back empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The progress of its running step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<StepProgress>,
-    /// Set for a move, or an import that follows its source.
+    /// Set for a move, and for `tenant import --follow`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_status: Option<MoveStatus>,
     /// How long it took; empty while it has not ended.
@@ -123,7 +123,7 @@ impl Operation {
             true => ("would wait for", self.waits_for.clone()),
             false => ("waits for", self.once_started(&self.waits_for)),
         };
-        // Other kinds of operation refer to a backup that already exists.
+        // In a dry run, hide the id of a backup that would be created. Other kinds read a backup that already exists.
         let backup = match self.kind.as_str() {
             "backup" | "move" => self.once_started(&self.backup_id),
             _ => self.backup_id.clone(),
@@ -185,7 +185,7 @@ impl Operation {
         )
     }
 
-    /// A table of each step's proof lines, with the step's name shown once.
+    /// A table of what each step reports to have checked and changed (its `proof`).
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
         let rows: Vec<_> = proved.map(|step| vec![step_label(&step.name), step.proof.join("\n")]).collect();

@@ -199,7 +199,8 @@ impl Page {
         self
     }
 
-    /// Edits the cells of tables and the values of pairs. It skips the heading "principal", because users copy that id.
+    /// Edits the cells of tables and the values of pairs. Values under the heading "principal" are left unchanged,
+    /// because users copy those ids into commands.
     pub fn edit_values(&mut self, edit: impl Fn(&mut String)) {
         let edit = |heading: &str, value: &mut String| {
             if !heading.eq_ignore_ascii_case("principal") {
@@ -337,9 +338,10 @@ impl Table {
         table.grid(wrapped, options)
     }
 
-    /// Shrinks the table to `max_width` where possible, by wrapping text and then truncating columns from the right. If
-    /// that would not be enough, it first omits optional columns from the right. Returns the index and width of the
-    /// column to wrap, if any.
+    /// Shrinks the table to `max_width` where possible. Returns the index and width of the column to wrap, if any.
+    ///
+    /// Optional columns are omitted from the right until the others can fit at their minimum widths. Then the text
+    /// column is wrapped, and finally columns are truncated from the right.
     fn give_way(&mut self, max_width: usize, no_headers: bool) -> Option<(usize, usize)> {
         let mut broad = self.broad(no_headers);
         while needed(&self.least(&broad)) > max_width {

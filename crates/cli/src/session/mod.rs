@@ -62,7 +62,7 @@ pub struct GlobalArgs {
     /// Idempotency key: a change that is repeated with the same id is applied only once
     #[arg(long, global = true, value_name = "ID")]
     pub request_id: Option<String>,
-    /// Sent with each call; see `args::reason`.
+    /// The value of `--reason`, which is sent with each call. `args::reason` adds that flag.
     #[arg(skip)]
     pub reason: String,
 }

@@ -13,8 +13,8 @@ use super::Session;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Session {
-    /// Adds the name and the address if `text` is a person's id, alone or as in `ID: NOTE`. Output without headings is for
-    /// scripts, and stays as it is.
+    /// Adds the person's name and e-mail address if `text` is a person's id, alone or as in `ID: NOTE`. Does nothing
+    /// with `--no-headers`, because that output is for scripts.
     pub fn add_name(&self, text: &mut String) {
         let end = text.find(": ").unwrap_or(text.len());
         if profile::is_person(text)
@@ -36,7 +36,7 @@ impl Session {
     }
 }
 
-/// Ignores errors: nodes of earlier releases lack the call.
+/// Fetches all people. Errors are ignored, because nodes of earlier releases lack the call.
 async fn fetch(api: &Api) -> People {
     let (mut people, mut next) = (People::default(), Some(People::first_page()));
     while let Some(request) = next {

@@ -10,9 +10,10 @@ use reeve_pki::ca::CLI_RENEWS_AFTER;
 use crate::failure::Failure;
 use crate::output::time;
 
-/// Short, because the command's result is already printed and the next command tries again.
+/// The timeout of a renewal. It is short, because the command's result is already printed and the next command retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The lifetime of people's certificates that were issued before the CLI could renew them. These are renewed early.
+/// Before the CLI could renew certificates, people's certificates had this lifetime. Such a certificate is renewed
+/// after only `OLD_RENEWS_AFTER`.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
@@ -27,7 +28,8 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     }
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
         Ok(Ok(())) => {
-            // During a rotation this records that the user has caught up. If it fails, they stay listed as behind.
+            // During a CA rotation, this call tells the registry that the user has a current certificate. If it fails,
+            // `reeve ca status` only keeps listing the user as behind.
             let _ = is_outdated(api, credentials, TIMEOUT).await;
             return Ok(());
         }

@@ -120,7 +120,7 @@ async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alert
         api.alerts().list_alerts(session.ask(request)).await
     })
     .await?;
-    // A registry that sends no messages also ignores the filters.
+    // An empty `message` identifies a registry of release 0.2, which ignores the filters.
     if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
         return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
     }

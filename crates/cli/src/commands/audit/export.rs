@@ -13,8 +13,8 @@ use super::Summary;
 use crate::failure::Failure;
 use crate::files;
 
-/// Attempts without progress before the export fails. If a node dies or has a gap in its archive, the export resumes on
-/// another node.
+/// The export fails after this many attempts without progress. A retry can resume on another node, which helps if a
+/// node has died or has a gap in its archive.
 const ATTEMPTS_MAX: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 

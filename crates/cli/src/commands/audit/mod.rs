@@ -25,7 +25,7 @@ use crate::session::Session;
 pub struct Summary {
     pub shards: usize,
     pub records: u64,
-    /// Sorted by shard name. Store them apart from the export: a modified chain cannot have the same head.
+    /// Sorted by shard name. Modifying a chain changes its head, so heads kept apart from the export reveal tampering.
     pub heads: Vec<(String, Head)>,
 }
 

@@ -125,6 +125,6 @@ fn cells(event: &Event) -> Vec<String> {
         event.role.clone(),
         event.client.clone(),
     ];
-    // A tenant chooses the names of its tables, which must not control the terminal.
+    // A tenant could put terminal escape sequences in a table's name, so remove control characters.
     cells.map(|cell| cell.replace(char::is_control, " ")).into()
 }

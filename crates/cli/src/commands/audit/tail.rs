@@ -14,7 +14,8 @@ use crate::output::{Show, printable_lines};
 use crate::session::Session;
 
 const FLEET: &str = "fleet";
-/// The API's name for all shards. Their records are numbered by revision.
+/// The API's name for all shards together.
+/// In that stream, a record's position is its revision, not its sequence number.
 const ALL: &str = "*";
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
@@ -38,7 +39,7 @@ pub struct Args {
 pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     let named = args.shard.as_deref().unwrap_or(ALL);
     let (mut shard, mut records) = match newest(session, named, args.limit).await {
-        // A node of the last release knows neither "*" nor slugs.
+        // An older node rejects both "*" and slugs as shard names.
         Err(failure) if failure.field.as_deref() == Some("shard") && named == ALL => {
             session.complain("warning: this registry is too old to list all shards; showing the fleet shard");
             (FLEET.to_owned(), newest(session, FLEET, args.limit).await?)
@@ -77,7 +78,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     follow(session, shard, next).await
 }
 
-/// Fetches the newest records. It asks for at least one, because `--follow` continues after the last one.
+/// Fetches the newest records. Fetches one even if `limit` is 0, because `--follow` needs a position to start from.
 async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<Entry>, Failure> {
     let newest = limit.max(1);
     let request = v1::TailRecordsRequest { shard: shard.to_owned(), newest, ..Default::default() };

@@ -62,7 +62,7 @@ struct Search {
     has_no_key: bool,
     /// The root key does not open the tenant's key.
     is_locked: bool,
-    /// The error from opening the tenant's key, if it names the key or provider that is needed.
+    /// The error from opening the tenant's key, if that error names the missing key or key provider.
     needs: Option<String>,
 }
 

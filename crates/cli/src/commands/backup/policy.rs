@@ -64,7 +64,7 @@ pub(super) async fn run(args: Policy, session: &Session) -> Result<(), Failure> 
         };
         return session.print(&views::Policy::from(current.unwrap_or_default()));
     }
-    // An unset shell variable must not change the retention of the whole fleet.
+    // An empty name probably comes from an unset shell variable. The registry would take it to mean the whole fleet.
     if args.tenant.as_deref() == Some("") {
         let failure = Failure::usage("the policy was not changed", "the tenant's name is empty");
         return Err(failure.fix("name a tenant, or omit the argument to change the fleet's default"));

@@ -249,7 +249,7 @@ struct Restored {
     /// Empty if no transaction was replayed.
     last_commit: String,
     wal_missing: bool,
-    /// Each is named after its tenant's id.
+    /// The restored databases. Each is named after its tenant's id.
     databases: Vec<String>,
     warnings: Vec<String>,
 }

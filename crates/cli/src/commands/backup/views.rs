@@ -213,9 +213,9 @@ pub struct Backup {
     owner_id: String,
     data_time: String,
     verify_time: String,
-    /// When a drill last restored it. Empty if no drill has, or if it has failed to load since.
+    /// When a drill last restored the backup. Empty if no drill has, or if a later attempt to load the backup failed.
     drill_time: String,
-    /// When it failed to load, if that was the last attempt.
+    /// When the last attempt to load the backup failed. Empty unless the last attempt was a failure.
     load_failure_time: String,
     size_bytes: u64,
     database_bytes: u64,
@@ -316,8 +316,8 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// Times after the last report of an archive that is no longer written. Only a restore shows whether the archive
-    /// covers them.
+    /// If a WAL archive is no longer written, the times after its last status report. Only a restore can show whether
+    /// the archive covers these times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty if it does.

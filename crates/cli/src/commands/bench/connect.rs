@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 
-/// Whose databases, and how often.
+/// The options of `reeve bench connect`.
 #[derive(Debug, Args)]
 pub struct ConnectArgs {
     /// Domains or slugs of the tenants; needs a service identity that may read their passwords

@@ -19,7 +19,8 @@ use crate::session::{Session, duration};
 
 /// Concurrent calls per connection. HTTP/2 servers allow 200 at a time.
 const PER_CONNECTION: usize = 100;
-/// The default limit on writes per run. Each write stays in the audit log, and its request id is kept for a day.
+/// The default limit on writes per run. Writes are limited because each leaves an audit record, and the registry keeps
+/// each request id for a day.
 const CHANGES_MAX: u64 = 20_000;
 
 /// Measure throughput and latency
@@ -89,7 +90,7 @@ enum Verb {
     },
 }
 
-/// How much is asked.
+/// The concurrency, rate and duration of the load.
 #[derive(Debug, Args)]
 struct Options {
     /// Concurrent calls; with --rate, the maximum

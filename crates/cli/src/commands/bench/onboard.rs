@@ -25,12 +25,12 @@ const ASK: Duration = Duration::from_secs(30);
 /// How long `WaitOperation` is retried while the registry is unavailable.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(500);
-/// The timeout of a create or delete request. It has a request id, so the client retries it until then.
+/// The timeout of a create or delete request. The request has an id, so the client retries it until this timeout.
 const ORDER: Duration = Duration::from_secs(60);
 /// The steps whose duration depends on the schema, not on Reeve.
 const SCHEMA: [&str; 2] = ["migrate", "seed"];
 
-/// How many, and where.
+/// The options of `reeve bench onboard`.
 #[derive(Debug, Args)]
 pub struct OnboardArgs {
     /// Home region of the tenants

@@ -116,7 +116,8 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
             let unusable =
                 |why: String| Failure::usage(STAYS, format!("--root-key {}: {why}", path.display()));
             let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-            // The file that encrypts all secrets is also called root.key, and must not be uploaded by mistake.
+            // Both the CA's key and the key that encrypts all secrets are in files named root.key. Do not upload the
+            // latter by mistake.
             if !text.contains("PRIVATE KEY-----") {
                 let fix = "use root.key in the folder ca, not the one next to that folder";
                 return Err(unusable("it holds no PEM private key".to_owned()).fix(fix));
@@ -136,7 +137,7 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
 }
 
 async fn rotate(step: Step, args: Gated, would: &str, session: &Session) -> Result<(), Failure> {
-    // Renew the caller's certificate first. Otherwise the step could wait for the caller, or lock the caller out.
+    // Update the caller's certificate first. With an old certificate, the caller would block the step, or lose access.
     if !args.trial.dry_run {
         session.follow_ca().await?;
     }

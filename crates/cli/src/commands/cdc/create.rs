@@ -97,7 +97,8 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
 /// Polls and updates `stream` until it is refused or all its tenants are checked. Returns the tenants' streams.
 async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
     loop {
-        // Read the members before the stream, so that a refusal that has removed them is noticed.
+        // A channel's stream has one member stream per tenant. A refusal removes the members, so read them first.
+        // In the other order, an empty list could be mistaken for success.
         let is_channel = !stream.channel.is_empty();
         let mut members = match is_channel {
             true => list(session, "", &stream.id).await?,
@@ -107,7 +108,8 @@ async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec
         if !is_channel {
             members.push(stream.clone());
         }
-        // Until a tenant is accepted, the registry removes a refused stream by itself.
+        // If no tenant was accepted, the registry removes a refused stream by itself, which clears `sink`.
+        // Wait for that.
         let is_final = stream.sink.is_empty() || stream.accepted;
         if (stream.state() == StreamState::Refused && is_final) || members.iter().all(is_settled) {
             return Ok(members);

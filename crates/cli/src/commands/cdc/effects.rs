@@ -43,7 +43,8 @@ impl<'a> Change<'a> {
         Change::Move(moves.collect())
     }
 
-    /// Each clause begins with "; ". Empty if no stream is affected, or if this is not a dry run.
+    /// Describes the effects as clauses that each begin with "; ".
+    /// Empty if no stream is affected, or outside a dry run.
     pub async fn clauses(self, session: &Session, trial: DryRunArgs) -> String {
         if !trial.dry_run {
             return String::new();
@@ -132,7 +133,8 @@ async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>
     let request = session.ask(v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() });
     let response = session.api()?.groups().get_group_config(request).await?;
     let response = response.into_inner();
-    // In a group with streams, a member that still has a lower level reports it as pending.
+    // In a group with streams, a member reports `wal_level` as a pending setting until it runs with `logical`.
+    // So a member of such a group that does not report the setting already has that level.
     let has_streams = response.config.is_some_and(|config| config.logical_wal);
     let level = |member: v1::MemberConfig| {
         let mut settings = member.status?.settings.into_iter();

@@ -133,7 +133,8 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads `REEVE_SINK_URL` only for `--to -`, unlike `create`. Otherwise every edit would change the sink.
+/// The value of `--to`. `REEVE_SINK_URL` is read only for `--to -`. If the variable were the flag's default, as it is
+/// for `cdc create`, every edit would change the sink.
 fn sink_url(given: Option<String>) -> Result<String, Failure> {
     let url = match given.as_deref() {
         None => return Ok(String::new()),

@@ -18,7 +18,7 @@ pub(super) struct Stream {
     group: String,
     sink: String,
     region: String,
-    /// In a listing, only the first 200.
+    /// A list of streams has only the first 200 tables of each.
     tables: Vec<String>,
     table_count: usize,
     masked: bool,

@@ -84,8 +84,8 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A session configured by the client packages' environment variables. It enrolls first if necessary. `None` if the
-/// variables are not set, or if flags choose an identity.
+/// A session for a service, configured by the environment variables that the client libraries use. Enrolls the service
+/// first if necessary. `None` if the variables are not set, or if flags choose an identity.
 pub(crate) async fn service_from_environment(session: &Session) -> Result<Option<Session>, Failure> {
     let flags = session.flags();
     let (token, token_file) = (variable("REEVE_JOIN_TOKEN"), variable("REEVE_JOIN_TOKEN_FILE"));
@@ -124,7 +124,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Writes the identity's files. It can be repeated with the same token until [`remove_request`].
+/// Enrolls and writes the identity's files. Until [`remove_request`] is called, a retry may use the same token.
 async fn enroll_into(
     dir: &Path,
     nodes: &[String],
@@ -150,7 +150,7 @@ fn remove_request(dir: &Path) -> Result<(), Failure> {
     fs::remove_file(&csr).map_err(|error| wrote(&csr, &error))
 }
 
-/// The nodes from --nodes, or else from the context that is replaced, or else from the current one.
+/// The nodes to contact: from --nodes, or else from the existing context `name`, or else from the current context.
 fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     // Always read the context file first, so that a broken file fails before the token is spent.
     let replaced = Contexts::load(&context_file::path()?)?.contexts.remove(name);

@@ -10,7 +10,7 @@ use crate::session::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Fetches the cluster's state before a change, and fails if there is no leader. Any node accepts the change itself.
+/// Fetches the cluster's state before a change, and fails if there is no leader.
 pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
     let picture = ClusterView::fetch(session).await?;
     if picture.leader().is_some() {

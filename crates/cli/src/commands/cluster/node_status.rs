@@ -45,14 +45,15 @@ impl ClusterView {
     async fn taken(session: &Session, question: v1::GetClusterRequest) -> Result<ClusterView, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
-        // `status --watch` can outlast a certificate, and `check` warns only of one that cannot be renewed.
+        // Renew the caller's certificate if that is due. `status --watch` can run for longer than a certificate lasts,
+        // and `check` should warn about the caller's certificate only if renewal fails.
         if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
             drop(session.renew().await);
         }
         let (_, credentials) = session.endpoints()?;
         let calls = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
-                // Only a node that responds to the quick call gets the longer timeout.
+                // Hashing needs a long timeout. Make a quick call first, so that an unreachable node fails early.
                 Ok(api) => match ask(&api, stale(), NODE_TIMEOUT).await {
                     Ok(_) if question.with_state_hash => ask(&api, question, READING_TIMEOUT).await,
                     answer => answer,

@@ -36,7 +36,7 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     };
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
-    // Keep the original message if it names the action that failed.
+    // Unless the original message is the generic one, it names the action that failed, so keep it.
     let without_context = Failure::from(tonic::Status::unavailable(""));
     match failure.what == without_context.what {
         true => explained,

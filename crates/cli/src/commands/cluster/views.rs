@@ -178,7 +178,7 @@ impl Cluster {
         ])
     }
 
-    /// Two tables, so that neither is wider than a terminal.
+    /// The table of Raft state. Disks have a separate table, so that neither table is wider than a terminal.
     fn group(&self) -> Page {
         let ms = |ms: Option<u64>| ms.map(|ms| format!("{ms} ms")).unwrap_or_default();
         let row = |node: &Node| {

@@ -91,7 +91,7 @@ impl TenantCatalog {
         serving
     }
 
-    /// A wanted tenant without an address, because its switch to another group began before the first listing.
+    /// A wanted tenant whose address is not known yet, because it was already switching groups at the first listing.
     pub fn awaited(&self, wanted: &[String]) -> Option<&v1::Resolution> {
         let mut all = self.tenants.values();
         all.find(|one| one.switching && one.write.is_none() && is_wanted(one, wanted))
@@ -113,8 +113,8 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// Keeps the last primary during an election or a switch, so that the tenant stays in the file and libpq can find the
-/// next primary.
+/// During an election or a switch to another group, fills in the last known primary. The tenant then stays in the
+/// connection file, from whose list of hosts libpq can find the next primary.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use reeve_client::v1;
 use sha2::{Digest, Sha256};
 
-/// The rest of the line is a checksum of the rules, which reveals manual edits.
+/// The start of the first line. It is followed by a checksum of the rules, which reveals manual edits.
 const HEADER: &str = "# Written by `reeve pgbouncer-ini`; change it with --user. ";
 /// Stands for every tenant in the file.
 const EVERY_TENANT: &str = "*";
@@ -35,7 +35,7 @@ impl User {
         Ok(User { name, tenants })
     }
 
-    /// The ids and slugs that it names.
+    /// The tenant ids and slugs in this flag, without `*`.
     pub fn tenants(&self) -> impl Iterator<Item = &String> {
         self.tenants.iter().filter(|name| *name != EVERY_TENANT)
     }
@@ -48,13 +48,13 @@ impl User {
 
 /// Renders the rules. If `users` is empty, each tenant is open to the user whose name is the tenant's slug.
 pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
-    // PgBouncer itself limits its console to `admin_users` and `stats_users`.
+    // Allow every user on PgBouncer's admin database. PgBouncer itself limits it to `admin_users` and `stats_users`.
     let mut rules = allow("pgbouncer", "all");
     for tenant in tenants {
         let named = users.iter().filter(|user| user.may_open(tenant));
         let default = users.is_empty().then_some(&tenant.slug);
         for user in named.map(|user| &user.name).chain(default) {
-            // Quoted, a slug or user such as `all` is not a keyword.
+            // Quote the name, so that a name such as `all` is not read as a keyword.
             rules += &allow(&tenant.slug, &format!("\"{user}\""));
         }
     }

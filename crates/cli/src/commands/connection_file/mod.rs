@@ -1,4 +1,4 @@
-//! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs without a client.
+//! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs that use no Reeve client.
 //!
 //! A file holds each tenant's address and login. With `--watch` it is kept up to date. `reeve pool` does the same for
 //! a PgBouncer of its own.

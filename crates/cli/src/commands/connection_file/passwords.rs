@@ -1,4 +1,4 @@
-//! Fetches the passwords that the file needs, and tracks which credential versions to acknowledge.
+//! Fetches the passwords for a connection file, and tracks which credential versions to acknowledge.
 //!
 //! Until a tenant's new password has been fetched, the file keeps the previous one, which still works.
 
@@ -20,7 +20,7 @@ const RELEASE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The most recently fetched password of each tenant.
 pub struct Passwords {
-    /// Identifies this file to the registry. It stays the same when the process restarts.
+    /// Identifies the connection file to the registry. It stays the same when the process restarts.
     instance: String,
     held: BTreeMap<String, CachedPassword>,
     written: BTreeMap<String, WrittenVersion>,
@@ -47,8 +47,8 @@ impl Passwords {
         Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
-    /// Returns a resolution with its password: `of` if its password has been fetched, and otherwise the previous
-    /// resolution.
+    /// Returns a resolution and its password. The resolution is `of` if the password for `of` has been fetched.
+    /// Otherwise it is the tenant's previous resolution.
     pub fn fitting<'a>(&'a self, of: &'a v1::Resolution) -> Option<(&'a v1::Resolution, &'a str)> {
         let held = self.held.get(&of.tenant_id)?;
         let fitting = if held.fits(of) { of } else { &held.of };
@@ -101,7 +101,8 @@ impl Passwords {
         }
     }
 
-    /// Records when older passwords will be out of use, for each tenant whose new entry the file's reader has loaded.
+    /// Sets `drained` for each tenant whose new entry has been loaded by the program that reads the file.
+    /// `is_current` tests that, given the tenant's slug.
     pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
         for (tenant, written) in &mut self.written {
             if written.drained.is_none()
@@ -112,7 +113,8 @@ impl Passwords {
         }
     }
 
-    /// Reports that no password is in use. If that fails, the next rotation waits for its grace period.
+    /// Tells the registry that the file's passwords are no longer in use, by acknowledging the version after each.
+    /// Errors are ignored: the next rotation then only has to wait for its grace period.
     pub async fn release(&self, api: &Api, session: &Session) {
         let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
             let request = v1::AcknowledgeCredentialRequest {

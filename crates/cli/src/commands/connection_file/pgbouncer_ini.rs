@@ -13,7 +13,8 @@ const FIRST_LINE: &str =
 /// The format of a `[databases]` section.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
-/// A second [pgbouncer] section would reset the first, so TLS and authentication must be set in pgbouncer's own file.
+/// The TLS and authentication settings appear only as comments, for the operator to copy into `pgbouncer.ini`.
+/// They cannot be set here, because a second `[pgbouncer]` section would reset the first.
 fn head(ca: &Path) -> String {
     format!(
         "{FIRST_LINE};; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\

@@ -1,4 +1,4 @@
-//! Writes the file once, or after every change with `--watch`.
+//! Writes a connection file once, or after every change with `--watch`.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
@@ -34,16 +34,16 @@ const TICK: Duration = Duration::from_millis(500);
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
-/// Attempts to get every password before the file is first written without the tenants whose password is missing.
+/// How often to try to get every password for the first write. After that, tenants without a password are left out.
 const LISTS_MAX: u32 = 10;
-/// How long the first version of the file waits for a tenant that is switching to another group.
+/// How long the first write waits for a tenant that is switching to another group.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes one connection file, and tracks its content.
 pub(crate) struct ConfigWriter<'a> {
     shape: FileFormat,
     plan: ConfigFileArgs,
-    /// For pgbouncer, which also gets HBA rules.
+    /// The values of `--user`. Set only for `pgbouncer-ini`, which also writes HBA rules.
     users: Option<Vec<hba::User>>,
     session: &'a Session,
     api: Api,
@@ -281,7 +281,7 @@ impl<'a> ConfigWriter<'a> {
         self.lists += 1;
         let serving = self.roll.serving(&self.plan.tenants);
         if let Some(pool) = &self.pool {
-            // Report holds before fetching passwords, which may be slow.
+            // Tell the pool which tenants to pause before fetching passwords, which may be slow.
             pool.hold(&serving);
         }
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
@@ -331,7 +331,8 @@ impl<'a> ConfigWriter<'a> {
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
             // Never write an empty CA file: it verifies no server, and PgBouncer would not start with it.
             if !authorities.is_empty() {
-                // The CA can change, so any certificate next to a file that this command wrote may be replaced.
+                // The CA can change, so the CA file may hold an old certificate. Replace it if the connection file has
+                // content, which shows that this command wrote both files.
                 let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
                 let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
                 files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
@@ -380,7 +381,7 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
         let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
         files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| {
             Failure {
-                // A watch waits for a conflict to be resolved.
+                // With `Exit::Conflict`, `--watch` retries until the foreign file has been moved away.
                 exit: match error.kind() {
                     std::io::ErrorKind::AlreadyExists => Exit::Conflict,
                     _ => Exit::Error,
@@ -392,7 +393,7 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
     Ok(())
 }
 
-/// Writes `FILE.hba`. A new one gets the owner of `FILE`, or pgbouncer could not read it.
+/// Writes `FILE.hba`. If that file is new, it gets the same owner as `FILE`, so that PgBouncer can read it.
 fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     let path = beside(file, ".hba");
     let is_new = !path.exists();
@@ -405,7 +406,8 @@ fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     }
 }
 
-/// Locks the file against other processes, which could write passwords other than those that this one acknowledges.
+/// Locks the file against other processes. Otherwise this process could acknowledge a new password after another
+/// process has written the old one back.
 fn lock(file: &Path) -> Result<File, Failure> {
     let path = beside(file, ".lock");
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -428,7 +430,8 @@ fn authorities(serving: &[&v1::Resolution]) -> String {
     all.iter().map(|pem| format!("{pem}\n")).collect()
 }
 
-/// A stable name for a password holder, from its machine and its file or address. A restart thus adds no new holder.
+/// The name by which the registry knows a process that holds passwords. It is derived from the machine and from
+/// `place`, a file or an address, so a restarted process keeps its name.
 pub(crate) fn instance(kind: &str, place: &str) -> String {
     let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());

@@ -57,7 +57,7 @@ async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     clinic.add_visit(&hospital.domain, &number).await?;
     let (answering, latest) = clinic.visits(&hospital.domain).await?;
     ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
-    // Other tasks write directly to the database meanwhile, but all their rows have this hospital's prefix too.
+    // Other tasks also write to this database, so check only that every row has this hospital's prefix.
     let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
     ensure!(foreign.is_none(), "{} shows {foreign:?}", hospital.slug);
     ensure!(latest.contains(&number), "{} has not seen {number}", hospital.slug);

@@ -4,7 +4,9 @@
 //! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation
 //!       ─► rollout ─► restore ─► billing ─► moving ─► failover ─► audit_log
 //! ```
-//! With `--schema`, a list of its tables replaces patients and clinic, and there is no rollout, restore, billing or move.
+//! With `--schema`, the stage `tables` replaces `patients` and `clinic`. The stages `rollout`, `restore`, `billing`
+//! and `moving` are skipped.
+//!
 //! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
 
 mod clinic;

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use super::report::say;
 use super::{Demo, patients};
 
-/// The view shows only tables on which the login has a privilege.
+/// `information_schema.tables` shows only the tables on which the current role has a privilege.
 const TABLES: &str =
     "SELECT CASE table_schema WHEN 'public' THEN '' ELSE table_schema || '.' END || table_name
     FROM information_schema.tables

@@ -228,7 +228,8 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
     Ok(fleet.api().tenants().list_tenants(request).await?.into_inner().tenants)
 }
 
-/// A sign-in link for the console. `None` until a fleet persisted by an earlier release has raised its cluster version.
+/// A sign-in link for the console. `None` if the call fails, as it does while a persisted fleet still has the cluster
+/// version of an earlier release.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::access::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };

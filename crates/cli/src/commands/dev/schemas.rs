@@ -14,7 +14,8 @@ use crate::failure::Failure;
 
 /// The channel of a folder that was given without a name.
 const DEFAULT_CHANNEL: &str = "app";
-/// A fleet persisted by an earlier release accepts pushes only after it has raised its cluster version.
+/// How long to retry a push.
+/// A fleet persisted by an earlier release refuses pushes until it raises its cluster version.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
 const UPGRADE_POLL: Duration = Duration::from_millis(200);
 
@@ -43,9 +44,10 @@ pub(crate) struct UserSchema {
 }
 
 impl UserSchema {
-    /// Pushes it as `reeve schema push` does.
+    /// Pushes the folder as `reeve schema push` does.
     pub(crate) async fn push(&self, fleet: &Fleet) -> Result<()> {
-        // In a persisted fleet, a migration that failed may have been corrected since. Applied ones are never replaced.
+        // With `--persist`, the user may have corrected a migration that failed in an earlier run, so allow replacing.
+        // A migration that has been applied is never replaced.
         let options = PushOptions { replace: true, ..Default::default() };
         let deadline = Instant::now() + UPGRADE_TIMEOUT;
         loop {

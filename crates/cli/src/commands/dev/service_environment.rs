@@ -9,7 +9,7 @@ use reeve_local::Fleet;
 use super::sql_identity::enroll_in_folder;
 use crate::files;
 
-/// The identity with which a sign-up flow creates tenants, which a service may not do.
+/// An operator identity for applications that create tenants at sign-up. A service identity may not create tenants.
 const OPERATOR: &str = "dev-operator";
 
 pub(super) struct ServiceEnvironment {
@@ -17,7 +17,7 @@ pub(super) struct ServiceEnvironment {
     file: PathBuf,
 }
 
-/// Enrolls the operator, and writes the variables to `service.env`. The identity `service` is enrolled already.
+/// Enrolls `OPERATOR`, and writes the variables to `service.env`. `service` names an identity that is already enrolled.
 pub(super) async fn prepare(fleet: &Fleet, service: &str) -> Result<ServiceEnvironment> {
     let (operator, _) = enroll_in_folder(fleet, Role::Operator, OPERATOR).await?;
     let identity = std::path::absolute(fleet.dir().join(service))?;

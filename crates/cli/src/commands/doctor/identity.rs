@@ -126,7 +126,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
     }
 }
 
-/// Reads the key, and returns its text if it is valid. No check's message includes any of it.
+/// Reads the key, and returns its text if it is valid. No check's message quotes the key.
 fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String>> {
     let text = match fs::read_to_string(path) {
         Ok(text) => zeroize::Zeroizing::new(text),

@@ -20,7 +20,7 @@ use crate::context_file::{Context, Contexts};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A cluster's keys, and a folder with one of its identities.
+/// A cluster's CAs, and a folder with a client identity that they issued.
 struct TestCluster {
     name: &'static str,
     root: Authority,
@@ -30,7 +30,7 @@ struct TestCluster {
 
 impl TestCluster {
     fn founded(name: &'static str) -> TestCluster {
-        // Early enough to issue a certificate that expired yesterday.
+        // Backdate the CAs, so that they can issue a certificate that expired yesterday.
         let then = SystemTime::now() - 30 * DAY;
         let root = ca::root(name, then).unwrap();
         let issuing = ca::issuing(&root, name, then).unwrap();
@@ -297,7 +297,7 @@ async fn a_node_certificate_with_a_wrong_root_or_name_or_past_expiry_is_reported
 #[tokio::test]
 async fn a_node_that_refuses_the_client_certificate_is_reported() {
     let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
-    // The node trusts a root other than the one that issued its own certificate.
+    // The client trusts both roots. The node trusts only its own root, which did not issue the client's certificate.
     let (chain, key) = hospital.leaf("node/1", &node_usage(), HOUR, SystemTime::now());
     let node = Credentials::from_pem(&chain, &key, &hospital.root.cert_pem).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

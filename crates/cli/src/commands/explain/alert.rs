@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, pairs};
 
-/// Its table has rows such as `| [SYMPTOM](PAGE) | [ALERT](PAGE#SECTION), … |`.
+/// The index of the runbooks. Its table has rows such as `| [SYMPTOM](PAGE) | [ALERT](PAGE#SECTION), … |`.
 const INDEX: &str = include_str!("../../../../../docs/runbooks/README.md");
 
 #[derive(Debug, Serialize)]
@@ -14,7 +14,7 @@ pub(super) struct Alert {
     runbook: String,
 }
 
-/// The alert of this name, in any case.
+/// The alert of this name, ignoring case.
 pub(super) fn find(name: &str) -> Option<Alert> {
     INDEX.lines().filter(|line| line.starts_with("| [")).find_map(|row| {
         let mut links = row.split('[').filter_map(|link| link.split_once(')')?.0.split_once("]("));

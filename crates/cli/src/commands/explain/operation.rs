@@ -33,7 +33,7 @@ fn by_class(wanted: &str) -> Option<OperationReason> {
         return None;
     }
     let class = rows(SQLSTATE_CLASSES).find(|row| wanted.starts_with(&row.reason));
-    // A word of five letters is more likely a typing mistake than a code that a migration raised.
+    // An unknown class may be a custom code raised by a migration. Without a digit it is more likely a typo.
     let custom = || rows(SQLSTATE_CLASSES).find(|row| row.reason == "other");
     let class = class.or_else(|| wanted.contains(|c: char| c.is_ascii_digit()).then(custom)?)?;
     Some(OperationReason {

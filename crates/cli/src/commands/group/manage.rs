@@ -156,7 +156,8 @@ impl Change<'_> {
         };
         let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
         let replication = Some(match self.trial.dry_run && !is_setting {
-            // Show the current state. The response shows the start of the change, when a healthy group looks broken.
+            // In a dry run, show the current state. The response shows the state just after the change has begun,
+            // in which a healthy group looks broken.
             true => Replication::from(&ReplicationStatus {
                 durability: status.durability,
                 ..super::status::replication(session, self.group).await?
@@ -215,7 +216,7 @@ pub(super) async fn pause(args: Pause, session: &Session) -> Result<(), Failure>
     let group = &args.group;
     let change = Change {
         group,
-        // The parser allows at most a year, which fits.
+        // The conversion cannot fail, because the parser allows at most a year.
         action: Action::Pause(args.pause.try_into().unwrap_or_default()),
         reason: &args.reason,
         trial: args.trial,

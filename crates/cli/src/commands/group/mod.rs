@@ -154,7 +154,7 @@ pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure
     Ok(answer.into_inner().group.map(Shown::from))
 }
 
-/// Fails if the group lacks the feature, before the user is asked to confirm. The registry would refuse it too.
+/// Fails if the group lacks the feature. The registry checks this too, but only after the user has had to confirm.
 async fn require(name: &str, feature: Feature, session: &Session) -> Result<(), Failure> {
     let external = get(name, session).await?.and_then(|group| group.external);
     let mut features = external.iter().flat_map(|external| &external.features);

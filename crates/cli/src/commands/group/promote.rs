@@ -114,7 +114,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
     let new = primary(session, group).await?;
     let after = wait::for_rejoin(session, group, &old, after).await;
-    // A request that repeats an earlier request id may already have taken effect.
+    // With `--request-id`, an earlier run may already have changed the primary. The history then names the old one.
     let is_repeat = session.flags().request_id.is_some() && begun.phase() == ReplicationPhase::Steady;
     let old = match after.history.first() {
         Some(last) if is_repeat => &last.from,

@@ -11,8 +11,8 @@ use super::views::replication::{GroupDetail, History, Replication};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// How long `group get` waits for a leader before it shows what it can without one. A node without a leader would hold
-/// the call until its deadline.
+/// How long `group get` waits for the registry's leader before it falls back to a stale read. The timeout is short,
+/// because a node without a leader holds a call until the call's deadline.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request with the short `LEADER_TIMEOUT`, unless `--timeout` is given.
@@ -53,8 +53,8 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
         Ok(group) if group.external.is_some() => return session.print(&group),
-        // After a registry restore, even a group of one may be waiting for a standby that the registry no longer knows.
-        // Errors are ignored, because an older registry lacks the call.
+        // A group with one member normally has no replication to show. But after a registry restore, it may be
+        // waiting for a standby that the registry no longer knows. Ignore errors: an older registry lacks this call.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());

@@ -11,8 +11,8 @@ use crate::session::Session;
 const POLL: Duration = Duration::from_millis(200);
 /// After this time the command prints which agent it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// How long to wait for a former primary to rejoin. A rewind or a clone can take much longer, but the promotion has
-/// already succeeded.
+/// How long to wait for a former primary to rejoin. A rewind or a clone can take much longer. The command does not
+/// wait for that, because the promotion has already succeeded.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Fetches the group's settings and their current state.
@@ -22,7 +22,7 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
     Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
 }
 
-/// Polls until no member `is_busy`. An agent that is too old to answer is not waited for. In a group with standbys, it
+/// Polls until no member `is_busy`, ignoring agents that are too old to apply settings. In a group with standbys,
 /// prints `done` for each member that finishes.
 pub(super) async fn until_done(
     session: &Session,
@@ -85,7 +85,7 @@ pub(super) async fn for_replication(
     interruptible(session, group, "get", polling).await
 }
 
-/// Waits briefly for a former primary to stream again, which the next switchover or failover needs. Never fails.
+/// Waits briefly for a former primary to stream again, so that it is ready for the next switchover. Never fails.
 pub(super) async fn for_rejoin(
     session: &Session,
     group: &str,

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 const HEADING: &str = "External server";
 const PASSWORD_FLAGS: &str = "--password-file, --password-env or --password-vault";
 
-// No value is parsed by clap, because its errors quote the value, which may be a password.
+// These flags have no value parsers, because clap's errors quote the value, which may contain a password.
 #[derive(Debug, Args)]
 pub struct ExternalArgs {
     /// A server that a provider runs, as postgres://USER@HOST[:PORT], without the password

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 
 const FORMAT: u64 = 1;
-/// The format of an external agent's invitation, which release 0.2 must refuse. Other invitations keep `FORMAT`.
+/// The format of an external agent's invitation. Release 0.2 cannot set up such an agent, and refuses this format.
 const FORMAT_EXTERNAL: u64 = 2;
 
-/// It holds secrets, so it has no `Debug`.
+/// An invitation holds secrets, so it does not implement `Debug`.
 #[derive(Serialize, Deserialize)]
 pub struct Invitation {
     /// The format's version.
@@ -35,7 +35,7 @@ pub enum Role {
     },
     Agent {
         token: String,
-        /// The agent is its group's primary, so it must not rejoin with an empty data directory.
+        /// Whether the agent is its group's primary. A primary must not rejoin with an empty data directory.
         is_primary: bool,
     },
     /// An agent of an external group. Its settings say where to find the account's password, but do not contain it.

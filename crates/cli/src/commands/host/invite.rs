@@ -154,7 +154,7 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     }
     let root_key = match crate::commands::key::needs_first_file(session).await {
         Ok(true) => root_key?,
-        // The new node uses the cluster's provider, and gets no key in plain text.
+        // The new node gets its keys from the cluster's key provider, so the invitation needs no root key.
         Ok(false) => String::new(),
         Err(failure) => return Err(root_key.err().unwrap_or(failure)),
     };
@@ -166,7 +166,8 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
             let failure = Failure::usage(what, "the context names another cluster");
             return Err(failure.fix("choose the right one with --dir or --context"));
         }
-        // A second use of this file would create a second cluster with the same identity.
+        // The cluster exists now, so wipe bootstrap.json.
+        // Using it again would create a second cluster with the same id.
         if !common.trial.dry_run {
             reeve_storage::files::wipe(&bootstrap)
                 .with_context(|| format!("removing {}", bootstrap.display()))?;
@@ -312,7 +313,9 @@ async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failu
     }
 }
 
-/// The group's primary, if it has ever run PostgreSQL. A standby cannot join before that, so this waits for it.
+/// The name of the group's primary, or `None` if `invited` will be the group's first primary.
+///
+/// A standby cannot join until the primary has started PostgreSQL once, so this waits for that.
 async fn primary(group: &str, invited: &str, session: &Session) -> Result<Option<String>, Failure> {
     let began = Instant::now();
     loop {

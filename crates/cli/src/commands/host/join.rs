@@ -100,8 +100,8 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
         host.keep_root_key(root_key)?;
     }
-    // These files are needed to check an external server. They are removed if the join fails, so that they do not
-    // conflict with a corrected invitation.
+    // The join checks an external server, so it needs the configuration and the server's CA on disk. `on_trial` lists
+    // the files to remove if the join fails, so that they do not conflict with a corrected invitation.
     let mut on_trial = Vec::new();
     if let Role::ExternalAgent { server_ca, .. } = &invitation.role {
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
@@ -131,7 +131,7 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         session.say(&format!("start it with: systemctl enable --now {name}"));
     } else {
         systemctl("enable", name)?;
-        // An agent that runs with an expired certificate must read the new one.
+        // Restart after a join, because an agent may still be running with its expired certificate.
         systemctl(if is_member { "start" } else { "restart" }, name)?;
         session.say(&format!("{name} is running; its settings are in {config}"));
     }
@@ -180,7 +180,8 @@ impl Host {
         let data_dir = self.path("data_dir")?;
         let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
             let has = |name: &str| data_dir.join(name).exists();
-            // A join that was interrupted leaves its key, and a node from `cluster init` has no file `node_id`.
+            // A node that joined has the file `node_id`. A node from `cluster init` has only `owner.json`. An
+            // interrupted join can leave `owner.json` too, but it also leaves `join.key`.
             return Ok(has("node_id") || has("owner.json") && !has("join.key"));
         };
         let [cert, key, ca] =
@@ -241,7 +242,7 @@ impl Host {
                 "check that this is the right host; if the key is no longer needed, move it away",
             )),
             None => {
-                // Some hosts keep /etc in git.
+                // Keep the key out of git, because some hosts track /etc there.
                 path.parent().map(reeve_bootstrap::files::ignore_keys).transpose()?;
                 write(&path, key, self.layout.owner)
             }
@@ -292,7 +293,7 @@ impl Host {
         write_readable(&self.layout.config, &format!("{CONFIG_HEADER}{text}"))
     }
 
-    /// Returns text for the user.
+    /// Gets this host's identity, from the invitation or from the registry. Returns a message for the user.
     fn join(&self, invitation: &Invitation) -> Result<String, Failure> {
         let data_dir = self.path("data_dir")?;
         fs::create_dir_all(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
@@ -308,7 +309,7 @@ impl Host {
             Role::Node { token, .. } => (token, "seeds.api"),
             Role::Agent { token, .. } | Role::ExternalAgent { token, .. } => (token, "registry.nodes"),
         };
-        // A configuration that was kept may list nodes that are gone, or none.
+        // Use the invitation's nodes. An existing configuration may list nodes that are gone, or none.
         let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;
         let run = || {
             let mut child = Command::new(&self.program)

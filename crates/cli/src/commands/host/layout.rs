@@ -126,12 +126,12 @@ impl Layout {
         }
     }
 
-    /// Creates the state folder. An existing folder's owner is changed only if it is empty, like a new volume.
+    /// Creates the state folder. An existing folder gets a new owner only if it is empty, as a new volume is.
     pub fn make_state_dir(&self) -> anyhow::Result<()> {
         let dir = &self.state_dir;
         let make = || {
-            // An agent that runs as root starts PostgreSQL as another user, which must be able to reach its data
-            // directory.
+            // With `--dir`, the agent may run as root and start PostgreSQL as another user. Mode 0711 lets that user
+            // reach its data directory.
             let mode = if self.owner.is_some() { 0o700 } else { 0o711 };
             DirBuilder::new().recursive(true).mode(mode).create(dir)?;
             let is_empty = fs::read_dir(dir)?.flatten().all(|entry| entry.file_name() == "lost+found");
@@ -153,7 +153,8 @@ impl Layout {
             .with_context(|| format!("cannot create {}", dir.display()))
     }
 
-    /// Runs `work`, and the programs that it starts, as the service's user. Root never writes into that user's folders.
+    /// Runs `work`, and the programs that it starts, as the service's user. Root must not write into that user's
+    /// folders, where a symbolic link could redirect the write.
     pub fn as_owner<T: Send>(&self, work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
         let Some((uid, gid)) = self.owner else {
             return work();

@@ -71,7 +71,7 @@ impl ServerUrl {
             ("sslmode", "disable") | ("ssl", "false") => {
                 return Err(Error::Invalid("it turns TLS off, and Reeve always uses TLS"));
             }
-            // The agent always verifies the certificate and the host name, which satisfies each mode.
+            // Ignore the other modes. The agent always verifies the certificate and the host name, which satisfies all.
             ("sslmode" | "ssl", _) => {}
             _ => {
                 let why =

@@ -12,7 +12,7 @@ pub struct Results {
 
 #[derive(Debug, Serialize)]
 pub struct Database {
-    /// Empty for the server's other data.
+    /// Empty in the row for data that belongs to no tenant, such as the shared catalogs.
     pub tenant_id: String,
     pub slug: String,
     pub member: String,

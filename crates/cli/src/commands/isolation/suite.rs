@@ -59,7 +59,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     verdict(&suites)
 }
 
-/// Writes a failing report until the run ends, so that an interrupted run cannot leave an earlier passing report.
+/// Overwrites an earlier report with a failing one, so that an interrupted run cannot leave a passing report behind.
 fn forget(path: &Path) -> std::io::Result<()> {
     // A pipe or a terminal holds no earlier report, and would receive two documents.
     if path.exists() && !path.is_file() {

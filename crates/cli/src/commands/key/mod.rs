@@ -41,7 +41,7 @@ enum Verb {
     Export(recovery::Export),
 }
 
-/// What every change takes.
+/// The flags that all changes of keys share.
 #[derive(Debug, Args)]
 struct Change {
     /// Return when the change has begun
@@ -195,7 +195,7 @@ async fn finish(session: &Session, change: &Change, generation: u64) -> Result<(
     show(session, change.trial.dry_run).await
 }
 
-/// Waits until the ring of this generation is in use everywhere.
+/// Waits until this generation of the key ring is in use everywhere.
 async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse, Failure> {
     let (began, mut said) = (Instant::now(), String::new());
     loop {

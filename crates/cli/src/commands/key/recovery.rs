@@ -135,7 +135,7 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
         let response = session.api()?.keys().set_recovery_key(session.ask(request)).await;
         Ok::<u64, Failure>(response.map_err(refused)?.into_inner().generation)
     };
-    // A refusal must not leave a file that looks like a recovery key.
+    // Validate before writing the file, so that a refusal does not leave a file that looks like a recovery key.
     let mut generation = send(true).await?;
     if !args.change.trial.dry_run {
         if written.is_none() {
@@ -155,7 +155,8 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     finish(session, &args.change, generation).await
 }
 
-/// The key from an earlier run of the same command, if that run was interrupted or had to wait for an approval.
+/// Reads the key that an earlier run of the same command wrote to `path`. That run may have been interrupted, or have
+/// had to wait for an approval.
 fn written_before(path: &Path, text_of: impl Fn(&RecoveryKey) -> Zeroizing<String>) -> Option<RecoveryKey> {
     let text = Zeroizing::new(std::fs::read_to_string(path).ok()?);
     let key = KeyFile::parse(&text)?.recovery_key()?.clone();
@@ -175,8 +176,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     let file = read_file(&args.file)?;
     let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
-    // A wrong recovery file can open the keys too, because it also holds root.key. It would stop working once the
-    // provider changes, so compare the key ids.
+    // Opening the keys is not proof enough. Another recovery file may hold a copy of root.key, which opens the keys
+    // only until the provider changes. So also compare the recovery key ids.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
         let what = "this file opens the keys, but is not the cluster's recovery key";
@@ -195,7 +196,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     session.print(&Done { file: args.file.display().to_string(), root_key: keys.kid(), verb: "opens" })
 }
 
-/// The reason and the fix, if a file's recovery key is newer than the cluster's. `ids` are the file's, newest first.
+/// An error's cause and fix, if the file's recovery key is newer than the cluster's. `ids` are the recovery key ids in
+/// the file, newest first. `wanted` is the id of the cluster's recovery key.
 pub(super) fn newer_than_cluster(path: &Path, ids: &[String], wanted: &str) -> Option<(String, String)> {
     let (_, older) = ids.split_first()?;
     let file = path.display();

@@ -24,7 +24,7 @@ pub struct Run {
     failed: u32,
     cancelled: u32,
     deleted: u32,
-    /// The first 1,000, with those that need attention first.
+    /// At most 1,000 tenants. Those that need attention come first.
     tenants: Vec<Tenant>,
     actor: String,
     create_time: String,

@@ -1,4 +1,4 @@
-//! `reeve mask`: drafts and checks masking rules. Also the options with which a copy or an export is masked.
+//! `reeve mask`: drafts and checks masking rules. This module also has the flags that mask a copy or an export.
 
 pub(crate) mod rules_file;
 
@@ -81,8 +81,7 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Prints a warning, even with --quiet, for the agent's "not checked" lines. Returns those lines and the others
-/// separately.
+/// Prints a warning, even with --quiet, for the agent's "not checked" lines. Returns those lines, and the other lines.
 pub fn warn_of_unchecked<'a>(
     session: &Session,
     lines: impl Iterator<Item = &'a str>,

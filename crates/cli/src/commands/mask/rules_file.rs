@@ -54,7 +54,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
             }
         }
     }
-    // An empty table reveals nothing, so that rule may override the table's other rules.
+    // If a table is listed in `empty`, drop its other rules. That is safe, because an empty table reveals nothing.
     let empty = tables.iter().filter(|table| table.empty);
     let empty: BTreeSet<String> = empty.map(|table| table.table.clone()).collect();
     tables.retain(|table| table.empty || !empty.contains(&table.table));
@@ -65,7 +65,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
     Ok(v1::MaskRules { tables })
 }
 
-/// A kept table is sent as one rule for each column, so it is checked and counted like any other.
+/// Expands a table in `[keep]` to one `keep` rule per column, so that it is checked like any other table.
 fn kept_table(name: String, columns: &Value) -> Result<v1::MaskTable, String> {
     let kept = |column: &Value| {
         Some(v1::MaskColumn {
@@ -109,7 +109,7 @@ fn rule(value: &Value) -> Result<v1::MaskColumn, String> {
     }
 }
 
-/// Writes one line for each path, as `MaskColumn.value` takes them.
+/// Builds a `json` rule. Its `MaskColumn.value` has one line for each JSON path.
 fn json(paths: &Table) -> Result<v1::MaskColumn, String> {
     let (mut lines, mut subjects) = (String::new(), BTreeSet::new());
     for (path, value) in paths {

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 pub(super) const USER: &str = "reeve_pool";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// `PAUSE` takes effect at once, but answers only when the database's transactions have ended.
+/// How long to wait for the reply to `PAUSE`. The pause takes effect at once, but the reply comes only when the
+/// database's transactions have ended.
 const PAUSE_WAIT: Duration = Duration::from_millis(20);
 
 pub(super) struct Console {
@@ -47,7 +48,7 @@ impl Console {
         timeout(PAUSE_WAIT, self.command("PAUSE", database)).await.unwrap_or(Ok(()))
     }
 
-    /// The database is a slug, which needs no escaping.
+    /// Runs a command on one database. The database's name is a tenant's slug, so it needs no escaping.
     pub async fn command(&mut self, verb: &str, database: &str) -> Result<()> {
         self.query(format!("{verb} \"{database}\"")).await.map(drop)
     }
@@ -90,7 +91,7 @@ impl Console {
         Ok(names)
     }
 
-    /// The connection is kept only after a success.
+    /// Runs a query. After an error the connection is dropped, and the next query opens a new one.
     async fn query(&mut self, sql: String) -> Result<Vec<PgRow>> {
         let mut connection = self.connection().await?;
         let rows = timeout(TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut connection)).await;

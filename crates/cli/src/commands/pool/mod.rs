@@ -119,8 +119,8 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     ended
 }
 
-/// Re-executes this program without the `PG*` variables. They are meant for the application, but sqlx would apply them
-/// to the admin console, and cannot override them all.
+/// Re-executes this program without the `PG*` variables, which are meant for the application. Otherwise sqlx would
+/// apply them to the connection to PgBouncer's admin console, and sqlx has no way to override some of them.
 fn restart_without_libpq_variables() -> Result<(), Failure> {
     let (libpq, others): (Vec<_>, Vec<_>) =
         env::vars_os().partition(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));
@@ -135,7 +135,7 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
         .fix("unset the variables that begin with PG"))
 }
 
-/// The host name, reduced to what the registry accepts in a process's name.
+/// The host name, shortened to the characters and length that the registry accepts in an instance name.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect()

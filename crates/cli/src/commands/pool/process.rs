@@ -21,21 +21,21 @@ use crate::files;
 
 const VERSION_MIN: Version = (1, 18);
 const INI_FILE: &str = "pgbouncer.ini";
-/// PgBouncer refuses to run as root. It then runs as the first of these that exists.
+/// PgBouncer refuses to run as root. If `reeve` is root, PgBouncer runs as the first of these accounts that exists.
 const ACCOUNTS: [&str; 3] = ["pgbouncer", "postgres", "nobody"];
 /// How long open transactions get to finish. Kubernetes kills a pod after 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A script that kills PgBouncer and removes its files when its input closes, which happens if `reeve` is killed.
-/// PgBouncer must not keep running with passwords and addresses that are no longer updated.
+/// A script that kills PgBouncer and removes PgBouncer's files if `reeve` is killed. It notices that when its standard
+/// input closes. PgBouncer must not keep running with passwords and addresses that are no longer updated.
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read -r _; kill -KILL "$1"; rm -r -- "$2""#;
 
-/// The program, and the folder with its files.
+/// The PgBouncer program, and the temporary folder with its files.
 pub(super) struct Installation {
     pub listen: SocketAddr,
     pub admin_password: String,
     program: PathBuf,
     version: Version,
-    /// The user and group ids, if `reeve` is root.
+    /// The user and group ids that PgBouncer runs with. Set only if `reeve` is root.
     account: Option<(u32, u32)>,
     folder: TempDir,
 }
@@ -43,7 +43,7 @@ pub(super) struct Installation {
 /// A running PgBouncer. Dropping it kills the process.
 pub(super) struct Process {
     child: Child,
-    /// Dropping it kills the watchdog before its input is closed.
+    /// Declared before `_watchdog_input`, so that a drop kills the watchdog before it sees its input close.
     _watchdog: Child,
     _watchdog_input: io::PipeWriter,
 }
@@ -73,7 +73,7 @@ impl Installation {
         Ok(installation)
     }
 
-    /// Creates the tenants' file, and returns its path. The writer keeps a file's owner when it replaces the file.
+    /// Creates the tenants' file, owned by PgBouncer's account, and returns its path. `ConfigWriter` keeps that owner.
     pub fn write_empty_tenants_file(&self, roots_pem: &str) -> Result<PathBuf, Failure> {
         let roots = self.write(ROOTS_FILE, roots_pem)?;
         self.write(TENANTS_FILE, &(pgbouncer_ini::SHAPE.head)(&roots))
@@ -132,9 +132,9 @@ impl Process {
         self.child.wait().await
     }
 
-    /// Lets open transactions finish first.
+    /// Stops PgBouncer, after giving open transactions time to finish.
     pub async fn stop(mut self) {
-        // These fail only if it has already exited.
+        // The signals fail only if PgBouncer has already exited.
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process(pid, Signal::INT);
         }

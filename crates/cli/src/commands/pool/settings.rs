@@ -7,7 +7,7 @@ use super::{Mode, Pool, admin};
 use crate::failure::Failure;
 
 pub(super) const TENANTS_FILE: &str = "tenants.ini";
-/// Where the writer puts the CA of `TENANTS_FILE`.
+/// The file to which `ConfigWriter` writes the CAs of the servers in `TENANTS_FILE`.
 pub(super) const ROOTS_FILE: &str = "tenants.ini.crt";
 pub(super) const USERS_FILE: &str = "users.txt";
 
@@ -71,18 +71,19 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
     let mut all: BTreeMap<&str, String> =
         DEFAULTS.iter().map(|&(name, value)| (name, value.into())).collect();
     if !supports_prepared_statements(args.mode, version) {
-        // Otherwise a client could run another client's statement of the same name.
+        // Reset after each transaction.
+        // Otherwise a client could run another client's prepared statement of the same name.
         all.insert("server_reset_query_always", "1".into());
     } else if args.mode == Mode::Transaction {
         all.insert("max_prepared_statements", "200".into());
     }
     all.extend(args.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    // JDBC sends this parameter. Ignoring it is safe: since PostgreSQL 12, its default prints exact values.
+    // JDBC sends `extra_float_digits`. Ignoring it is safe: since PostgreSQL 12, floats are exact by default.
     let ignored = all.entry("ignore_startup_parameters").or_default();
     *ignored = format!("extra_float_digits,{ignored}").trim_end_matches(',').to_owned();
     let (mode, size) = match args.mode {
         Mode::Transaction => ("transaction", "8"),
-        // The application's own pool is the limit.
+        // A high limit, because the application's own pool already limits the number of connections.
         Mode::Session => ("session", "100"),
     };
     all.entry("default_pool_size").or_insert_with(|| size.into());

@@ -1,4 +1,7 @@
-//! Keeps PgBouncer running, and makes it follow the tenants' file.
+//! Keeps PgBouncer running, and reloads it when the file that lists the tenants changes.
+//!
+//! A tenant is paused in PgBouncer while its primary changes: in a failover, or in the switch of an online move to
+//! another group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,13 +19,15 @@ use crate::session::Session;
 /// The interval between checks while a tenant's primary is changing.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
-/// How long connections to a former primary may remain. A query on a frozen host never ends, and would occupy the pool.
+/// How long connections to a former primary may remain before they are killed. A query on a frozen host never ends,
+/// and would occupy the pool.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A PgBouncer that cannot be updated for this long is stopped, so that it does not serve from old addresses.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for logins in progress before pausing for a switch. The pause must begin before the source closes.
+/// How long to wait for logins in progress before pausing a tenant for a move's switch. It is short, because the pause
+/// must begin before the move's source closes its connections.
 const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
 const LOGINS_POLL: Duration = Duration::from_millis(10);
 
@@ -33,7 +38,7 @@ struct Routes {
     generation: u64,
     targets: BTreeMap<String, Target>,
     changing_primary: BTreeSet<String>,
-    /// The tenants in `changing_primary` that are held for the switch of an online move.
+    /// The tenants in `changing_primary` that are in the switch of an online move.
     switching: BTreeSet<String>,
 }
 
@@ -44,7 +49,7 @@ struct Applied {
     with_old_connections: Vec<String>,
 }
 
-/// The writer's side of the supervisor.
+/// The handle through which `ConfigWriter` talks to the supervisor.
 pub(crate) struct Link {
     routes: watch::Sender<Routes>,
     applied: watch::Receiver<Applied>,
@@ -72,8 +77,8 @@ impl Link {
         });
     }
 
-    /// Reports new holds before the file is written. Only `publish` ends a hold, once the file has the tenant's new
-    /// address.
+    /// Reports the tenants that have begun a switch, so that they are paused before the file is written. Only `publish`
+    /// ends such a pause, once the file has the tenant's new address.
     pub fn hold(&self, serving: &[&v1::Resolution]) {
         self.routes.send_if_modified(|routes| {
             let mut has_changed = false;
@@ -104,10 +109,10 @@ pub(super) struct Supervisor<'a> {
     follower: Follower<'a>,
 }
 
-/// Applies the routes to one PgBouncer process after another.
+/// Applies the routes to the running PgBouncer. It is kept when PgBouncer restarts.
 struct Follower<'a> {
     session: &'a Session,
-    /// Shown when a process first works.
+    /// Printed once a new PgBouncer process works.
     greeting: String,
     has_worked: bool,
     console: Console,
@@ -139,13 +144,12 @@ impl<'a> Supervisor<'a> {
         (Supervisor { installation, process: None, follower }, link)
     }
 
-    /// Runs PgBouncer, and restarts it if it fails after having worked. Returns if a process fails without ever
-    /// working.
+    /// Runs PgBouncer, and restarts it after a failure. Gives up and returns if a process fails before it has worked.
     pub async fn run(&mut self) -> Failure {
-        // The port opens only when the tenants are known, so that it can serve as a readiness probe.
+        // Start PgBouncer only once the tenants are known, so that its open port can serve as a readiness probe.
         let _ = self.follower.routes.changed().await;
         loop {
-            // A new process reads the file itself. A reload would abort the logins of its first clients.
+            // Mark the file as loaded: a new process reads it at startup, and a reload would abort the first logins.
             self.follower.loaded.generation = self.follower.routes.borrow().generation;
             let why = match self.installation.start() {
                 Ok(process) => tokio::select! {
@@ -192,7 +196,7 @@ impl Follower<'_> {
                 }
                 Err(_) => BUSY_PERIOD,
             };
-            // Either way, it is time for the next check.
+            // Check again when the routes change, or after `period`.
             let _ = timeout(period, self.routes.changed()).await;
         }
     }
@@ -218,8 +222,8 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Pauses the tenants whose hold has just begun, after letting their logins in progress finish. A pause would abort
-    /// such a login, and PgBouncer would then refuse queries as if the server were down.
+    /// Pauses the tenants whose switch has just begun, after letting their logins in progress finish. A pause would
+    /// abort such a login, and PgBouncer would then refuse queries as if the server were down.
     async fn pause_switching(&mut self, routes: &Routes) -> Result<()> {
         for slug in &routes.switching {
             if self.loaded.targets.contains_key(slug) && !self.loaded.switching.contains(slug) {
@@ -237,12 +241,12 @@ impl Follower<'_> {
             self.finish_logins(&routes).await?;
             self.console.reload().await?;
         }
-        // Some versions answer RELOAD with success although they could not read the file.
+        // Verify the reload. Some versions answer RELOAD with success although they could not read the file.
         let databases = self.console.databases().await?;
         for (slug, target) in &routes.targets {
             let is_loaded = databases.get(slug).is_some_and(|database| database.target == *target);
             ensure!(is_loaded, "it has not loaded the tenant {slug}");
-            // After a switch, the source has ended its own connections.
+            // Skip a tenant that has finished a move's switch: the old server has already closed its connections.
             let has_switched = self.loaded.switching.contains(slug);
             let before = self.loaded.targets.get(slug).filter(|_| !has_switched);
             if before.is_some_and(|before| (&before.host, before.port) != (&target.host, target.port)) {

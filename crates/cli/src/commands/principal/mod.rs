@@ -124,7 +124,7 @@ async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
     }
     let ending = format!("/{name}");
     let mut found = list(session).await?.principals;
-    // People may choose their own names, so a match on the id takes precedence.
+    // A match on the id takes precedence, because a person could choose a display name that imitates an id.
     let (is_id, lower) = (found.iter().any(|one| one.id.ends_with(&ending)), name.to_lowercase());
     found.retain(|one| match is_id {
         true => one.id.ends_with(&ending),

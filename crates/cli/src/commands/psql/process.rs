@@ -34,7 +34,7 @@ pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
 /// Runs psql, and returns its exit code. This process survives the signals that end psql, so that it can release the
 /// login.
 pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Failure> {
-    // The terminal sends Ctrl-C to psql too, which only cancels its statement.
+    // Ignore Ctrl-C here. The terminal also sends it to psql, which cancels its statement and keeps running.
     let _interrupt = signal(SignalKind::interrupt()).map_err(not_started)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(not_started)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(not_started)?;

@@ -1,4 +1,4 @@
-//! The text that a query declares to the registry, for approvers and the audit log.
+//! Builds the description of a statement that `reeve query` sends to the registry, for approvers and the audit log.
 
 use reeve_domain::digest;
 use reeve_domain::monitoring::redact::Allowlist;
@@ -7,9 +7,10 @@ use reeve_schema::lexer::{Class, Lexer};
 /// The registry accepts 32 KiB, and a character has up to four bytes.
 const CHARS_MAX: usize = 7_000;
 
-/// The statement with its constants and unknown names masked, since they may identify a patient, and the SHA-256 of the
-/// original. The digest binds an approval to this statement. The digest is in an SQL comment, so the audit log omits
-/// it.
+/// The masked statement, followed by the SHA-256 of the original.
+///
+/// Constants, and names that are not in `known`, are masked because they may identify a patient. The digest makes an
+/// approval valid for only this statement. It is in an SQL comment, which the audit log omits.
 pub(super) fn text(statement: &str, known: &Allowlist) -> String {
     let masked = mask(statement, known);
     let mut shown: String = masked.chars().take(CHARS_MAX).collect();
@@ -28,7 +29,7 @@ fn mask(statement: &str, known: &Allowlist) -> String {
     for token in Lexer::new(statement).filter(|token| token.class != Class::Comment) {
         let is_adjacent = token.start == end;
         end = token.end();
-        // The lexer ends a number at the first letter of `0xFF`, `1e5` or `1_000`.
+        // The lexer splits `0xFF`, `1e5` or `1_000` into a number and a word. Skip the word.
         if is_adjacent && previous == Class::Number && token.class == Class::Word {
             continue;
         }

@@ -80,7 +80,7 @@ pub(super) async fn run(
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
-            // The declared statement was masked assuming this setting.
+            // `declared::text` assumed this setting when it masked the statement's strings.
             ("standard_conforming_strings", "on"),
             ("client_connection_check_interval", "1s"),
         ])
@@ -97,7 +97,7 @@ pub(super) async fn run(
 }
 
 async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) -> Result<Rows, String> {
-    // Preparing refuses more than one statement, and names the columns of an empty result too.
+    // Prepare first. That rejects multiple statements, and gives the column names even if there are no rows.
     let prepared = (&mut *connection).prepare(AssertSqlSafe(statement.to_owned()).into_sql_str()).await;
     let prepared = prepared.map_err(describe)?;
     let columns = prepared

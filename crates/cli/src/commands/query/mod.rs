@@ -28,7 +28,7 @@ const HELP: &str = "Examples:
 A tenant must match every flag that selects. Each query is audited, without its constants.
 The exit code is 1 if any tenant failed; the rows of the others are printed all the same.";
 
-/// How much longer than the statement's timeout a login must last, to become ready and to connect.
+/// A login lasts this much longer than the statement's timeout, to allow for creating the login and connecting.
 const LOGIN_MARGIN: Duration = Duration::from_secs(90);
 const STATEMENT_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -125,8 +125,8 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Selects the tenants, sorted by slug. Suspended tenants are included, so that their absence from the result is
-/// reported.
+/// Selects the tenants, sorted by slug. Suspended tenants are included, so that they are reported as failed instead
+/// of silently missing from the result.
 async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Failure> {
     let region = args.region.as_deref().unwrap_or_default();
     let (mut tenants, _) = crate::commands::tenant::list(session, region, tenant::State::Unspecified).await?;

@@ -72,7 +72,7 @@ async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Resu
     let response = response.map_err(Failure::from).inspect_err(|failure| {
         step.outcome = match failure.exit {
             Exit::Usage | Exit::NotFound | Exit::Conflict | Exit::Auth => Outcome::Refused,
-            // The request may have arrived.
+            // The request may have reached the registry and started the move.
             _ => Outcome::Unknown,
         };
     })?;

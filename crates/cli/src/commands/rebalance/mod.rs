@@ -21,7 +21,7 @@ use crate::output::moving::Plan as Inspection;
 use crate::session::Session;
 
 const NOT_MOVED: &str = "no tenant was moved";
-/// The most times that the plan is recomputed without the tenants that turn out to have an obstacle.
+/// The most times that the plan is recomputed. Each time excludes the tenants that were found unable to move.
 const REPLANS_MAX: usize = 50;
 
 const HELP: &str = "Examples:
@@ -92,8 +92,8 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
     verdict
 }
 
-/// Asks the sources' agents to inspect each proposed tenant, and plans again without those that cannot move as
-/// requested.
+/// Gets a plan from the registry, and asks each proposed tenant's agent whether the tenant can move as requested.
+/// Plans again without the tenants that cannot.
 async fn make_plan(args: &Rebalance, options: MoveArgs, session: &Session) -> Result<Plan, Failure> {
     let mut request = v1::GetRebalancePlanRequest {
         region: args.region.clone().unwrap_or_default(),
@@ -144,8 +144,8 @@ fn to_inspect(moves: &[&v1::RebalanceMove]) -> v1::Evacuation {
     v1::Evacuation { tenants: tenants.collect(), ..Default::default() }
 }
 
-/// Prompts on a separate thread. Waiting for an inspection has installed a Ctrl-C handler, so Ctrl-C no longer ends the
-/// process by itself.
+/// Prompts on a separate thread, so that this task can listen for Ctrl-C. Ctrl-C no longer ends the process by itself,
+/// because `make_plan` has installed a handler for it.
 async fn is_confirmed(prompt: String) -> Result<bool, Failure> {
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(question::ask(&prompt)));

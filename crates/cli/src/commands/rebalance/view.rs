@@ -29,7 +29,7 @@ pub(super) struct Move {
     size_bytes: u64,
     query_seconds_per_second: f64,
     reason: String,
-    /// What the source's agent found.
+    /// The result of the tenant's inspection by the source group's agent.
     plan: Inspection,
     pub outcome: Outcome,
     pub operation: Option<String>,
@@ -116,7 +116,7 @@ impl Plan {
         self.groups.iter().filter(|group| group.left_out.is_none()).count()
     }
 
-    /// Fails if missing figures left nothing to compare, or if the plan still has moves that would fail.
+    /// Fails if too many groups lack recent measurements for a comparison, or if the plan has moves that would fail.
     pub fn verdict(&self) -> Result<(), Failure> {
         let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
         let not_checked = reasons.filter(|why| why.starts_with(NOT_CHECKED)).count();

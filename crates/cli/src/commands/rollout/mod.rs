@@ -120,7 +120,8 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
                 // Use the id: by the time the user answers, a channel's name could refer to a later rollout.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // Ignore the error: the real request fails in the same way, unless it repeats one that succeeded.
+                // This dry run was only for information, so ignore its error. The real request below reports the same
+                // error, or succeeds if it repeats the request id of a successful rollback.
                 _ => {}
             }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await
@@ -143,7 +144,7 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
     let planned = response.into_inner().rollout.unwrap_or_default();
     let versions = schema::Versions::of(session, &planned.channel).await?;
     let mut numbers = planned.down_versions;
-    // An older registry names neither versions nor down scripts.
+    // An older registry does not say which down scripts it runs, so assume those of all versions in the range.
     if planned.from_version_name.is_empty() && numbers.is_empty() {
         numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
     }

@@ -28,7 +28,7 @@ pub struct Rollout {
     ahead: u32,
     current_wave: String,
     waves: Vec<Wave>,
-    /// The first 200 that have failed or are running.
+    /// The first 200 tenants that have failed or are being migrated.
     tenants: Vec<Tenant>,
     per_instance: u32,
     max_failures: u32,

@@ -1,4 +1,4 @@
-//! `reeve schema drift`: compares tenants' databases with what their versions' files build.
+//! `reeve schema drift`: compares each tenant's database with the schema that its migrations should have produced.
 
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ struct Tenant {
     slug: String,
     version: u32,
     check_time: String,
-    /// The first 32.
+    /// The first 32 differences.
     differences: Vec<String>,
     difference_count: u32,
     error: String,

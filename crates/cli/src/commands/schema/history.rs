@@ -1,4 +1,4 @@
-//! The flags of `reeve schema push` that change a channel's history, and their effect on one folder.
+//! The flags of `reeve schema push` that change a channel's version history: repair, squash and out-of-order.
 
 use clap::Args;
 use reeve_client::v1;
@@ -41,7 +41,7 @@ pub(super) struct Report {
 }
 
 impl HistoryArgs {
-    /// `channel` is empty before its first push.
+    /// The changes that pushing `folder` makes to the history. `channel` is empty before its first push.
     pub(super) fn changes<'a>(
         &self,
         folder: &'a Folder,
@@ -63,7 +63,7 @@ impl HistoryArgs {
         };
         let mut repair = Vec::new();
         for file in files.iter().copied().chain(squash.iter().map(|squash| squash.baseline)) {
-            // A baseline may have the name of a version that it replaces.
+            // Compare a baseline only with the stored baseline, since it may share its name with a version it replaces.
             let is_baseline = squash.as_ref().is_some_and(|squash| squash.baseline.name == file.name);
             let candidates = versions.iter().filter(|_| !is_baseline).chain(&baseline);
             let mut namesakes = candidates.filter(|old| old.name == file.name).peekable();
@@ -74,7 +74,8 @@ impl HistoryArgs {
                 repair.push(file.name.clone());
             }
         }
-        // Once a channel has accepted a version out of order, its order differs from that of every later folder.
+        // Once a channel has accepted a version out of order, its order differs from the folder's at every later push.
+        // Those pushes are allowed without the flag.
         let places = files.iter().filter_map(|file| versions.iter().position(|old| old.name == file.name));
         let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
         let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
@@ -108,7 +109,7 @@ impl HistoryArgs {
 }
 
 impl Changes<'_> {
-    /// Leaves out a baseline that the channel has already.
+    /// The changes for the output. Omits the baseline if the channel already has it.
     pub(super) fn report(&self, channel: &v1::SchemaChannel) -> Report {
         let is_new = |squash: &&Squash<'_>| {
             let name = channel.baseline.as_ref().map(|old| &old.name);

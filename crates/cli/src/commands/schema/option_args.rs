@@ -1,4 +1,4 @@
-//! The flags of `reeve schema push` that set a channel's options. The channel keeps each of them.
+//! The flags of `reeve schema push` that set a channel's options. Later pushes keep these options.
 
 use std::path::PathBuf;
 
@@ -50,7 +50,7 @@ fn role(text: &str) -> Result<(String, String), String> {
 }
 
 impl OptionArgs {
-    /// The channel's options after the push, without a new bootstrap script.
+    /// The channel's options after the push. A new bootstrap script is not included; `upload::plan` adds it.
     pub(super) fn merged(&self, channel: &v1::SchemaChannel) -> v1::ChannelOptions {
         let mut options = channel.options.clone().unwrap_or_default();
         options.roles.extend(self.role.iter().cloned());

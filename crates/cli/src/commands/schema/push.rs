@@ -97,7 +97,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     })?;
     let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
-    // A channel with options is also withheld from agents that are too old to read it.
+    // Also send default options if the folder needs a recent agent. The registry withholds a channel that has options
+    // from older agents.
     let needs_options = before.options.is_some()
         || merged != Default::default()
         || folder.bootstrap.is_some()
@@ -162,7 +163,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, result)
 }
 
-/// Runs the files on a scratch database, or else parses the new ones.
+/// Runs the files on a scratch database. If that is not possible, checks the syntax of the new files.
 async fn check(
     args: &Push,
     session: &Session,

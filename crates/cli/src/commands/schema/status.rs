@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Freshness, Page, Show, col, cut, pairs, table, time};
 use crate::session::Session;
 
-/// The most tenants that are listed as behind without `--tenants`.
+/// Without `--tenants`, at most this many of the tenants that are behind are listed.
 const NAMED_MAX: u32 = 20;
 
 /// Count a channel's tenants by version, and name those that are behind

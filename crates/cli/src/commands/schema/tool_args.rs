@@ -131,7 +131,7 @@ impl ToolArgs {
     fn history(&self, layout: Layout, channel: &v1::SchemaChannel) -> Option<(String, String)> {
         let current = Setup::new(layout, Vec::new(), &channel.history_table);
         let (schema, name) = current.history_names()?;
-        // Drizzle and Supabase keep the history table in a schema of their own.
+        // `--default-schema` does not move the history table of Drizzle or Supabase, which has a schema of its own.
         let default_schema = self.default_schema.as_deref().filter(|_| layout.history_schema() == "public");
         let given = self.history_table.as_deref();
         let (schema, name) = given

@@ -1,4 +1,4 @@
-//! Follows the trial of a push or an import on a scratch database, and says which check was made.
+//! Waits for a trial, which runs the migrations of a push or an import on a scratch database.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How a folder is pushed.
 #[derive(Debug, Default)]
 pub(crate) struct PushOptions<'a> {
-    /// A new one by default.
+    /// `None` generates a new id.
     pub request_id: Option<String>,
     /// The timeout of each call.
     pub timeout: Option<Duration>,
@@ -121,8 +121,8 @@ impl Planned<'_> {
             || self.request.baseline.iter().any(|baseline| baseline.name == *name)
     }
 
-    /// Whether the push adds or repairs a version that the baseline covers. Existing tenants run it, but new tenants
-    /// skip it.
+    /// Whether the push adds or repairs a version that the baseline covers. Such a version needs a second trial without
+    /// the baseline: existing tenants run it, but new tenants and the first trial skip it.
     pub(super) fn stores_squashed(&self) -> bool {
         let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
         let is_first_push = self

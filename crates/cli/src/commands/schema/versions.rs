@@ -1,4 +1,4 @@
-//! Reads and prints versions by the names that the team uses.
+//! Converts between a schema version's number, which is its position in the channel, and its name, such as `V3`.
 
 use reeve_client::v1;
 use reeve_domain::schema::migration::version_names::{self, Found};
@@ -13,13 +13,13 @@ pub(crate) fn label(name: &str, number: u32) -> String {
     if name.is_empty() { number.to_string() } else { name.to_owned() }
 }
 
-/// A pushed channel's versions. There are none for a channel that is a folder on agents.
+/// A pushed channel's versions. Empty for a channel that was not pushed, and exists only as a folder on agents.
 #[derive(Debug, Default)]
 pub(crate) struct Versions(pub v1::SchemaChannel);
 
 impl Versions {
-    /// Fetches the versions. They are empty if the caller may not read the channel's files; the registry then resolves
-    /// names.
+    /// Fetches the versions. They are empty if the caller may not read the channel's files. Version names are then sent
+    /// as they were typed, and the registry resolves them.
     pub(crate) async fn of(session: &Session, channel: &str) -> Result<Versions, Failure> {
         match super::get(session, channel).await {
             Ok(schema) => Ok(Versions(schema)),
@@ -70,8 +70,8 @@ impl Versions {
         version_names::find(&self.0.name, &versions, text)
     }
 
-    /// Resolves a bare number, and prints which file it means. If it is ambiguous and `may_ask` is set, a user at a
-    /// terminal chooses.
+    /// Returns the number of the version that was `found` for `text`. A bare number is taken as a position, and a note
+    /// names the file. If the number also matches another version's name and `may_ask` is set, the user chooses.
     pub(crate) fn settle(
         &self,
         session: &Session,
@@ -110,8 +110,10 @@ impl Versions {
         }
     }
 
-    /// Returns the version's number if the channel has it, and the text for a request. The text is the full name, or
-    /// the number if the name looks like a number, so that every cluster version reads it the same way.
+    /// Returns the version's number, if the channel has the version, and the text to send in a request.
+    ///
+    /// Every cluster version must read that text the same way. So it is the version's full name, unless the name looks
+    /// like a number. In that case it is the version's number.
     pub(crate) fn for_request(
         &self,
         session: &Session,
@@ -122,11 +124,11 @@ impl Versions {
             return Ok((None, String::new()));
         };
         let found = match self.find(&text) {
-            // The registry would read it as the empty database.
+            // Fail here, because the registry would read these zeros as version 0, the empty database.
             Err(why) if is_zero_time(&text) => return Err(Failure::usage("nothing was changed", why)),
             _ if self.0.versions.is_empty() => return Ok((None, text)),
             Ok(found) => found,
-            // An older registry would read it as a position in the list of versions.
+            // Fail here, because an older registry would read an unknown name such as `V3` as position 3.
             Err(why) if looks_like_number(&text) && text.trim().starts_with(['v', 'V']) => {
                 return Err(Failure::usage("nothing was changed", why));
             }
@@ -138,7 +140,7 @@ impl Versions {
     }
 }
 
-/// Whether this is the version of Diesel's first folder, which users of other tools also copy.
+/// Whether this is the version of Diesel's first migration. Users of other tools sometimes copy that convention.
 fn is_zero_time(text: &str) -> bool {
     text.trim() == "00000000000000"
 }
@@ -158,7 +160,7 @@ pub(crate) async fn version_number(
     text: &str,
     may_ask: bool,
 ) -> Result<u32, Failure> {
-    // For a new tenant this means the newest version.
+    // For a new tenant, 0 means the newest version.
     if text == "0" {
         return Ok(0);
     }
@@ -166,7 +168,7 @@ pub(crate) async fn version_number(
     match (versions.find(text), text.parse()) {
         (Ok(found), _) if !versions.0.versions.is_empty() => versions.settle(session, text, found, may_ask),
         (Err(why), _) if is_zero_time(text) => Err(Failure::usage(why, "")),
-        // The registry checks a number.
+        // Pass a plain number on, and let the registry check it.
         (_, Ok(number)) => Ok(number),
         (Err(why), _) if !versions.0.versions.is_empty() => Err(Failure::usage(why, "")),
         _ => {

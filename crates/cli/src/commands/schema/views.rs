@@ -113,7 +113,7 @@ pub struct PushResult {
     updated_down_scripts: u32,
     repeatables_changed: bool,
     seeds_changed: bool,
-    /// Compressed.
+    /// The size after compression.
     upload_bytes: u64,
     #[serde(flatten)]
     check: Check,
@@ -201,7 +201,7 @@ impl Show for PushResult {
 pub struct Entry {
     /// "version", "baseline", "repeatable", "callback", "seed" or "bootstrap".
     kind: &'static str,
-    /// Only versions have one.
+    /// Set only if `kind` is "version".
     pub number: Option<u32>,
     pub name: String,
     path: String,

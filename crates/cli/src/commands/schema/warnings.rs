@@ -13,7 +13,7 @@ use crate::session::Session;
 /// The most warnings that are printed as text. The JSON output has all of them.
 const SHOWN_MAX: usize = 30;
 
-/// A statement that harms a database in use.
+/// A migration statement that could harm a database that is in use.
 #[derive(Debug, Serialize)]
 pub struct Warning {
     path: String,
@@ -61,8 +61,8 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
     warnings.into_iter().map(view).collect()
 }
 
-/// Warns about role statements that will have only part of their effect, and refuses those that would leave more access
-/// than intended.
+/// Checks the files' statements about roles and grants. Warns about those that will have only part of their effect in
+/// a tenant, and refuses those that would leave more access than intended.
 pub(super) fn about_roles(
     session: &Session,
     folder: &Folder,

@@ -20,9 +20,9 @@ pub type Found = Result<Vec<Finding>, Failure>;
 
 /// The most problems of one kind that are listed. A final finding names the command that lists all of them.
 const NAMED_MAX: usize = 10;
-/// A failed maintenance run needs attention for this long. A weekly job has run again by then.
+/// A failed maintenance run is reported for this long. By then, a weekly job has replaced it with a newer run.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
-/// The notes with which `cluster check` reports a check that it could not make. Its other notes need no attention.
+/// The kinds of `cluster check` notes that mean "could not be checked". Notes of other kinds are not shown here.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
 pub fn registry(view: &ClusterView) -> Vec<Finding> {
@@ -33,7 +33,7 @@ pub fn registry(view: &ClusterView) -> Vec<Finding> {
 
 pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> Found {
     let view = view.as_ref().map_err(Failure::clone)?;
-    // Fail if the caller may not list groups, since the view would then silently lack their alarms.
+    // `fetch_view` returns no group alarms if the caller may not list groups. Repeat the call to report that error.
     group::list(session, "", node_status::stale().read).await?;
     Ok(of_alarms(view.group_alarms.clone()))
 }
@@ -73,7 +73,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
 }
 
 pub async fn tenants(session: &Session) -> Found {
-    // A tenant that is suspended, or being created or deleted, always has a warning.
+    // Ask only for active tenants' warnings, because a suspended, provisioning or deleting tenant always has one.
     let (bad, warned, unknown) = tokio::try_join!(
         with_health(session, Health::Bad, tenant::State::Unspecified, NAMED_MAX + 1),
         with_health(session, Health::Warning, tenant::State::Active, NAMED_MAX + 1),
@@ -93,7 +93,7 @@ pub async fn tenants(session: &Session) -> Found {
     Ok(found)
 }
 
-/// The slugs of the first tenants with this grade, each with the reason.
+/// The slugs of up to `limit` tenants with this health and state, each with the reason for its health.
 async fn with_health(
     session: &Session,
     health: Health,

@@ -28,7 +28,7 @@ pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
         Err(failure) if failure.exit != Exit::Auth => return Err(failure),
         view => view,
     };
-    // Without a leader, each of those calls would wait for its timeout.
+    // Without a leader, skip the checks that need one. Otherwise each would wait for its timeout.
     let has_leader = !view.as_ref().is_ok_and(|view| view.leader().is_none());
     let (groups, alerts, tenants, locks, operations, rollouts, maintenance, approvals) = tokio::join!(
         checks::groups(session, &view),

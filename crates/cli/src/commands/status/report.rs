@@ -64,8 +64,8 @@ impl Report {
         report
     }
 
-    /// Fails if a check found a failure, or could not be made. Checks that the caller's role does not allow are
-    /// ignored, unless it allows none.
+    /// Fails if a check found a failure or could not be made. A check that the caller's role forbids does not count,
+    /// unless no check at all could be made.
     pub fn outcome(&self) -> Result<(), Failure> {
         if self.checks.iter().any(|check| check.result == "failure") {
             let failure = Failure::new(Exit::Found, "the fleet needs attention", "");

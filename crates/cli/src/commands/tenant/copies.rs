@@ -192,7 +192,7 @@ pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, format!("{slug} would go live"), LiveTenant { tenant_id, slug })
 }
 
-/// Fails if the registry is too old for expiry. It would ignore the expiry of a plain copy, and keep the copy.
+/// Fails if the registry is too old to expire copies. Such a registry would ignore `--expire-after` and keep the copy.
 pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), Failure> {
     let request = v1::ListCopiesRequest { page_size: 1, ..Default::default() };
     let listed = session.api()?.masks().list_copies(session.ask(request)).await;
@@ -200,7 +200,8 @@ pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), F
     check_cluster_version(session, RELEASE_0_2, not_done).await
 }
 
-/// Fails below this cluster version, because the next call could then reach an older node.
+/// Fails if the cluster version is below `needed`, because the next call could then reach a node
+/// that lacks the feature.
 async fn check_cluster_version(session: &Session, needed: u32, not_done: &str) -> Result<(), Failure> {
     match session.cluster_version().await? >= needed {
         true => Ok(()),

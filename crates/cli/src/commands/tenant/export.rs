@@ -102,8 +102,7 @@ async fn start(
     Ok(response.map_err(mask::refused(not_exported))?.into_inner().operation)
 }
 
-/// Prints what a plain `pg_restore` leaves out, and the constraints that masking could not check, from the agent's
-/// report.
+/// Prints the agent's warnings: what a plain `pg_restore` leaves out, and the constraints that masking could not check.
 async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
     let ended = crate::wait::quietly(session, operation).await?;
     let proof = ended.steps.iter().flat_map(|step| &step.proof).map(String::as_str);

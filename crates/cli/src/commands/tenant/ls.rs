@@ -166,7 +166,7 @@ pub async fn fetch(
         api.tenants().list_tenants(session.ask(request)).await
     })
     .await?;
-    // An older registry ignores the fields that it does not know.
+    // An older registry ignores `with_overviews`, and sends none.
     if request.with_overviews && all.overviews.len() != all.tenants.len() {
         return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
     }

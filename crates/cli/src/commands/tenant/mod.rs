@@ -190,7 +190,7 @@ async fn running_move(tenant: &v1::Tenant, session: &Session) -> Option<v1::Oper
     operation.move_status.is_some().then_some(operation)
 }
 
-/// `None` unless it has a quota that blocks growth.
+/// Whether the tenant's quota blocks its growth now. `None` if the tenant has no blocking quota.
 async fn growth(tenant: &v1::Tenant, session: &Session) -> Option<Growth> {
     tenant.quota.filter(|quota| quota.block_growth)?;
     let request = v1::ListTenantLoadRequest {

@@ -55,7 +55,7 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     super::print(suspended, would, args.trial, session)
 }
 
-/// Why the group's agent cannot enforce a suspension now. Also `None` if the caller may not read the group.
+/// Why the group's agent cannot enforce a suspension now. `None` if it can, or if the group cannot be fetched.
 async fn pending_because(group: &str, session: &Session) -> Option<String> {
     let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api().ok()?.groups().get_group(session.ask(request)).await;

@@ -10,7 +10,7 @@ use crate::output::{Page, Show, ago_ms, bytes, col, lines, plain, table, time, t
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const GAP: char = '·';
-/// Half an hour.
+/// Six intervals make half an hour.
 const INTERVALS_PER_BAR: usize = 6;
 
 #[derive(Debug, Serialize)]
@@ -21,7 +21,7 @@ pub struct LoadHistory {
     pub points: Vec<Point>,
     pub marks: Vec<Mark>,
     pub members_not_checked: Vec<UncheckedMember>,
-    /// One for each metric.
+    /// The table's rows, one for each metric.
     #[serde(skip)]
     rows: Vec<Vec<String>>,
 }

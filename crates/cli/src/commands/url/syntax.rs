@@ -30,8 +30,8 @@ pub(super) fn build(login: &Login, format: Format) -> String {
             "postgresql://{user}:{password}@{all}/{database}?sslmode=verify-full&sslrootcert={ca}{}",
             if_several("&target_session_attrs=read-write&connect_timeout")
         ),
-        // Prisma takes one host, treats `verify-full` as `prefer`, calls the CA `sslcert`, and verifies only in strict
-        // mode.
+        // Prisma takes only one host, and calls the CA file `sslcert`. It treats `sslmode=verify-full` as `prefer`, and
+        // verifies the certificate only with `sslaccept=strict`.
         Format::Prisma => format!(
             "postgresql://{user}:{password}@{}/{database}?sslmode=require&sslaccept=strict&sslcert={ca}",
             servers.first().map_or("", String::as_str)

@@ -150,7 +150,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
             (request.s3, request.keys) = (Some(options), keys);
         }
     }
-    // The registry validates the request before a bucket is written to.
+    // Let the registry validate the request first, because the tests below write to the store.
     let mut added = send(session, &request).await?;
     let mut checks = Vec::new();
     if !args.trial.dry_run && !args.no_check {
@@ -170,7 +170,8 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, Added { store, checks })
 }
 
-/// Prints a note if the region's new current store has no copy. A copy mirrors one store, not that store's successor.
+/// Prints a note if the region's backups were copied so far, but the store that now receives them has no copy.
+/// A copy mirrors one particular store, so it does not cover a store that is added later.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);

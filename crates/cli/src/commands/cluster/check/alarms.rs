@@ -12,7 +12,7 @@ use crate::output::{ago_ms, bytes};
 
 /// A follower that is more log entries behind than this is reported as lagging.
 const LAG_MAX: u64 = 1_000;
-/// A follower normally responds to the leader several times a second.
+/// A follower that has not answered the leader for this long is reported. It normally answers several times a second.
 const SILENT_MAX_MS: u64 = 10_000;
 /// A disk with a slower fsync should be replaced. etcd recommends the same limit.
 const FSYNC_MAX_MS: u64 = 10;
@@ -21,7 +21,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A CA is reported this long before it expires: a fleet may be switched off for 60 days, and the operator needs time
 /// to act.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
-/// The audit chains are verified twice a day.
+/// An older verification of the audit log is reported. Nodes normally verify it twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -120,8 +120,8 @@ impl AlarmList {
         self.differed(picture);
     }
 
-    /// Warns if the nodes' state diverged within the last day. The diverged node has stopped since, or its state hash
-    /// identifies it.
+    /// Warns if the nodes' state diverged within the last day. The warning names no node: either the diverged node has
+    /// stopped, or `alike` identifies it by its state hash.
     fn differed(&mut self, picture: &ClusterView) {
         let responses = picture.answers.values().flatten();
         let last = responses
@@ -212,7 +212,7 @@ impl AlarmList {
             self.add(Level::Failure, "unreachable", id, what, "start it, or check the network");
         }
         let silent = node.last_heard.map(ago_ms).filter(|ms| *ms > SILENT_MAX_MS);
-        // A leader without followers sends no heartbeats, so its own entry only ages.
+        // Skip the leader. Without followers it sends no heartbeats, so its own `last_heard` keeps growing.
         if let Some(ms) = silent.filter(|_| node.role() != v1::node::Role::Leader) {
             let what = format!("has not answered the leader for {}", length(Duration::from_millis(ms)));
             self.add(Level::Failure, "silent", id, what, "start it, or check the network between the nodes");

@@ -77,7 +77,8 @@ impl Holder {
         })
     }
 
-    /// Whether less than a quarter of the lifetime is left. Programs renew at half of it.
+    /// Whether less than a quarter of the lifetime is left.
+    /// Renewal is due at half of the lifetime, so it has not happened in time.
     fn is_due(&self, now: SystemTime) -> bool {
         now + self.expires.duration_since(self.issued).unwrap_or(Duration::ZERO) / 4 > self.expires
     }

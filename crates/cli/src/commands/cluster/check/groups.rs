@@ -12,7 +12,8 @@ use crate::session::Session;
 
 const CALLS_AT_ONCE: usize = 8;
 
-/// Only the leader knows the state of replication.
+/// Checks every group. Without a registry leader, groups with standbys are reported as unchecked, because only the
+/// leader knows the state of replication.
 pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, Failure> {
     let groups = match group::list(session, "", node_status::stale().read).await {
         Ok(listed) => listed.groups,

@@ -1,4 +1,4 @@
-//! Finds the nodes whose provider does not open the key ring, for `reeve cluster check`.
+//! Finds the nodes whose key provider cannot decrypt the key ring, for `reeve cluster check`.
 
 use reeve_client::v1;
 

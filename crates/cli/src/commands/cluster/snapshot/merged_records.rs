@@ -1,11 +1,11 @@
-//! Prints how the agents' records were merged into a restore.
+//! Prints how a restore used the agents' records (`--records`) to recover changes made after the snapshot.
 
 use serde_json::{Map, Value};
 
 use super::offline::JsonOutput;
 use crate::output::{Page, col, cut, pairs, table, wrap};
 
-/// Shows the counts, the decision for each subject with its reasons, and the records that were refused.
+/// Shows the counts, what was decided about each recorded subject and why, and the records that were refused.
 pub(super) fn page_of(merged: &JsonOutput) -> Page {
     let count = |key: &str| rows(merged, key).len().to_string();
     let mut page = pairs([

@@ -55,7 +55,7 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     if let Some(missing) = output.below("missing")
         && let Err(refused) = agree(&args, &output, &missing, session)
     {
-        // Remove the snapshot, or it would block a later run that is confirmed.
+        // Remove the snapshot. Otherwise a later run with --confirm would fail because the file exists.
         let _ = fs::remove_file(&file);
         return Err(refused);
     }

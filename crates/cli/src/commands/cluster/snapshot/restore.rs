@@ -30,7 +30,7 @@ pub struct Restore {
     new_cluster: NewClusterArgs,
 }
 
-/// Where the new cluster begins.
+/// The folder, addresses and admin of the new cluster.
 #[derive(Debug, Args)]
 pub struct NewClusterArgs {
     /// The old cluster's root.key, its recovery key, or the file of `reeve key export`

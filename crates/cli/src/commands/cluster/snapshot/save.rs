@@ -17,10 +17,12 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, bytes, pairs};
 use crate::session::Session;
 
-/// If a node dies or has a gap in its archive, the download restarts on another node.
+/// The most download attempts.
+/// A retry can use another node, which helps if a node has died or has a gap in its archive.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
-/// The size of the last block: its kind, length and checksum, and the hash of all earlier bytes.
+/// The size of a snapshot's last block: 9 bytes for its kind, length and checksum, and the SHA-256
+/// of all earlier bytes.
 const SUM_BLOCK_BYTES: u64 = 9 + 32;
 
 /// Save the registry and its audit log to one encrypted file

@@ -20,7 +20,7 @@ use crate::commands::demo::report::say;
 use crate::commands::demo::{Demo, Hospital, patients};
 
 const TABLE: &str = "public.encounter";
-/// Above the patient numbers of most other stages, and below those of the restore.
+/// The first patient number of this stage. Each stage uses its own range of numbers.
 const FIRST_NUMBER: usize = 8_000_000;
 /// New visits that the service receives before the switchover, and again after it.
 const VISITS_AROUND: usize = 20;

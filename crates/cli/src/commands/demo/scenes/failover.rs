@@ -17,7 +17,7 @@ use crate::commands::demo::{Demo, Hospital, patients};
 
 pub(crate) const REGION: &str = "vn";
 pub(crate) const GROUP: &str = "vn-1";
-/// Rows that each writer gets acknowledged before and after the loss.
+/// Each writer writes this many rows before the primary is lost, and again afterwards.
 const ROWS_AROUND: usize = 50;
 const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -74,7 +74,7 @@ impl Demo {
         Ok(())
     }
 
-    /// The writers get a table of their own, so that this stage works with any schema.
+    /// Creates a writer. It gets a table of its own, so that this stage works with any schema.
     async fn writer<'a>(&'a self, hospital: &'a Hospital) -> Result<Writer<'a>> {
         let table = "CREATE SCHEMA reeve_demo; CREATE TABLE reeve_demo.write (id bigint PRIMARY KEY); \
                      GRANT USAGE ON SCHEMA reeve_demo TO PUBLIC; GRANT SELECT, INSERT ON reeve_demo.write TO PUBLIC";
@@ -96,7 +96,7 @@ impl Demo {
 }
 
 impl Writer<'_> {
-    /// A row whose write failed may or may not exist, so its id is not used again.
+    /// Inserts rows forever. The id of a failed insert is not used again, because that row may exist after all.
     async fn run(&self) {
         for id in 1_i64.. {
             if self.insert(id).await.is_ok() {

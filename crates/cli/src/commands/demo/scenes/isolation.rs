@@ -61,7 +61,7 @@ impl Demo {
     }
 }
 
-/// What hospital A legitimately has: its role, its password and its database's address.
+/// What a hospital legitimately knows: its own role, password and database address.
 struct TenantLogin {
     options: PgConnectOptions,
     role: String,

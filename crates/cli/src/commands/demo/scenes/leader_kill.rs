@@ -25,7 +25,7 @@ const NEWCOMERS: usize = 4;
 /// Requests to complete before the kill and again after it, so that the kill happens under load.
 const REQUESTS_AROUND: u64 = 600;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The first row number of this stage, above those of the previous stage.
+/// The first patient number of this stage. Each stage uses its own range of numbers.
 const ROWS_FROM: usize = 500_000;
 
 /// Statistics of the services' requests.

@@ -19,7 +19,7 @@ use crate::output::moving::{progress_line, short_time};
 
 const TARGET_REGION: &str = "eu";
 const WRITERS: usize = 4;
-/// Above the patient numbers of the other stages.
+/// The first patient number of this stage. Each stage uses its own range of numbers.
 const FIRST_NUMBER: usize = 20_000_000;
 /// Requests before the move begins, and again after it has ended.
 const REQUESTS_AROUND: usize = 20;
@@ -93,7 +93,7 @@ impl Demo {
             request_id: request_id(),
             tenant: hospital.slug.clone(),
             to: TARGET_REGION.to_owned(),
-            // A scheduled backup may be running.
+            // Queue the move, because a scheduled backup may have locked the tenant.
             turn: SchedulingArgs::queued().wire(),
             ..Default::default()
         };

@@ -1,4 +1,4 @@
-//! Deletes one hospital's patients, and restores that hospital to the second before while the others keep writing.
+//! Deletes one hospital's patients and restores its database to one second earlier, while other hospitals keep writing.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::commands::demo::{Demo, Hospital, patients};
 const MISTAKE: &str = "DELETE FROM encounter; DELETE FROM patient";
 const DIGEST: &str =
     "SELECT count(*), md5(coalesce(string_agg(p::text, ',' ORDER BY id), '')) FROM patient p";
-/// Above the patient numbers of the other stages.
+/// The first patient number of this stage. Each stage uses its own range of numbers.
 const FIRST_NUMBER: usize = 9_000_000;
 const PAUSE: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -85,7 +85,7 @@ impl Demo {
         let took = begun.elapsed();
         ended.steps.iter().flat_map(|step| &step.proof).for_each(say);
 
-        // The swap has closed the connections of this hospital's pool.
+        // The restore has replaced the database and closed the pool's connections, so retry.
         let after = until("a new session", TIMEOUT, async || self.digest(hospital).await.map(Some)).await?;
         ensure!(after == before, "the restored patients differ: {after:?}, and before {before:?}");
         Ok((after.0, took))

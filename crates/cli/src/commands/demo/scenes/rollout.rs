@@ -15,7 +15,7 @@ use crate::commands::demo::{Demo, patients};
 use crate::commands::schema::{PushOptions, push_folder};
 
 const NAME: &str = "V999__needs_interpreter";
-/// It works on an empty development database, and fails on a table with rows.
+/// A migration that works on an empty development database, but fails on a table with rows.
 const BROKEN: &str = "ALTER TABLE patient ADD needs_interpreter boolean NOT NULL;";
 const CORRECTED: &str = "ALTER TABLE patient ADD needs_interpreter boolean NOT NULL DEFAULT false;";
 const HAS_COLUMN: &str =
@@ -58,7 +58,7 @@ impl Demo {
         }
         let changed = self.hospitals_with_column().await?;
         ensure!(changed == total, "{changed} of {total} hospitals were migrated");
-        // Earlier stages have onboarded more hospitals.
+        // The rollout also migrates the hospitals that earlier stages added, so this can exceed `total`.
         let migrated: u32 = done.waves.iter().map(|wave| wave.done_count).sum();
         let failed = done.tenants.len();
         ensure!(failed == 0, "{:?}", done.tenants);

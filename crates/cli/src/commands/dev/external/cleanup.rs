@@ -9,8 +9,8 @@ use crate::failure::Failure;
 
 const NAMES_SHOWN: usize = 5;
 
-/// `reeve dev --postgres URL --clean`. A persisted fleet whose folder is gone may only have been moved, so it is
-/// removed only with `force`.
+/// Runs `reeve dev --postgres URL --clean`. A fleet that used `--persist` is removed only with `force`, because its
+/// missing folder may only have been moved.
 pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
     let server = super::log_in(url).await?;
     // A killed run's agent may still be running, and would create its objects again.
@@ -67,7 +67,7 @@ pub(super) fn some_of(names: &[String]) -> String {
     }
 }
 
-/// The abandoned runs that have objects in this server. Those of other servers are only mentioned.
+/// The abandoned runs that have objects in this server. For a run that used another server, prints a note.
 async fn abandoned(
     server: &UserServer,
     session: &mut PgConnection,

@@ -108,7 +108,7 @@ impl External {
         fleet.add_backup_stores(0).await
     }
 
-    /// Where the server is.
+    /// The server's address, for display.
     pub(super) fn location(&self) -> String {
         match &self.server {
             Server::Started(provider) => format!("127.0.0.1:{}", provider.postgres().port()),

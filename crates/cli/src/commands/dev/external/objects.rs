@@ -1,7 +1,8 @@
 //! Finds and drops one cluster's databases and roles in a user's server.
 //!
-//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by name alone. The
-//! cluster's marker role is a member of each of the cluster's roles, and its owner role owns each of its databases.
+//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by name alone. A role
+//! belongs to the cluster if the cluster's marker role (`ctl_mark_…`) is a member of it. A database belongs to the
+//! cluster if the cluster's owner role (`ctl_owner_…`) owns it.
 
 use std::fmt;
 
@@ -11,10 +12,10 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use super::server::message;
 use crate::failure::Failure;
 
-/// A transaction holds a lock for each role that it drops.
+/// Roles are dropped in batches, because a transaction holds a lock for each role that it drops.
 const ROLES_PER_STATEMENT: usize = 100;
 
-/// `$1` is the cluster's id.
+/// The `WITH` clause of the queries below. `ours` lists the cluster's roles. `$1` is the cluster's id.
 const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM pg_roles \
         WHERE rolname ~ '^ctl_mark_[0-9a-f]{8}$' \
         AND starts_with(shobj_description(oid, 'pg_authid'), 'reeve cluster ' || $1 || ', group ')), \
@@ -23,14 +24,14 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
 const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
     WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
-/// The marker role is dropped last, so that a failed removal can be repeated.
+/// Sorts the marker role last. It identifies the other roles, so a failed removal can be repeated while it exists.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
 /// Ends the sessions of the cluster's logins, and of its agent, which may still be running a statement.
 const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
     WHERE usesysid IN (SELECT oid FROM ours) \
     OR usename = current_user AND application_name ~ ('^reeve-\\S+ @' || (SELECT suffix FROM mark LIMIT 1))";
 
-/// Quoted names.
+/// The quoted names of a cluster's databases and roles.
 pub(super) struct Objects {
     databases: Vec<String>,
     roles: Vec<String>,

@@ -1,4 +1,4 @@
-//! Finds the account's password where psql would: in the URL, `PGPASSWORD` or `~/.pgpass`, or by asking.
+//! Finds the password for `--postgres` where psql would: in the URL, `PGPASSWORD` or `~/.pgpass`, or by asking.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;

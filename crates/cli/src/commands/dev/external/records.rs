@@ -69,7 +69,7 @@ impl LockedRun {
             persist: persist.map(std::path::absolute).transpose()?,
         };
         let path = folder()?.join(format!("{cluster_id}.json"));
-        // Lock the file before it is renamed into place.
+        // Lock the file before it is renamed into place, or another process could take this run for abandoned.
         fs::create_dir_all(folder()?)?;
         let draft = tempfile::NamedTempFile::new_in(folder()?)?;
         serde_json::to_writer_pretty(draft.as_file(), &run)?;
@@ -80,7 +80,7 @@ impl LockedRun {
         Ok(LockedRun { run, path, _lock: lock })
     }
 
-    /// The runs whose process has ended, and whose fleet cannot be started again.
+    /// The runs whose process has ended, and whose fleet has no `--persist` folder from which it could start again.
     pub(super) fn abandoned() -> Result<Vec<LockedRun>> {
         let entries = fs::read_dir(folder()?).into_iter().flatten().flatten();
         let paths = entries.map(|entry| entry.path());

@@ -18,7 +18,7 @@ use crate::failure::{Exit, Failure};
 /// The database in which the agent has its own sessions.
 pub(super) const DATABASE: &str = "postgres";
 const OLDEST_MAJOR: i32 = 15;
-/// Some providers wake a suspended server on the first connection.
+/// The timeout is long, because some providers wake a suspended server on the first connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const INVALID_PASSWORD: &str = "28P01";
 
@@ -33,13 +33,13 @@ const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, 
 const OPEN_DATABASES: &str = "SELECT datname::text FROM pg_database \
     WHERE datallowconn AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1";
 
-/// A user's server, to which the account has logged in successfully.
+/// The server of `--postgres`, with the account that the URL names.
 pub(super) struct UserServer {
     pub url: ServerUrl,
     pub password: Zeroizing<String>,
     /// Set if the server is on this machine and no CA was named. It is then reached without TLS, at this address.
     pub plain_address: Option<SocketAddr>,
-    /// It is on this machine, and accepts any password.
+    /// Whether the server is on this machine and accepts any password.
     pub is_passwordless: bool,
     ca_pem: Option<String>,
 }

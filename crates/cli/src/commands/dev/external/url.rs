@@ -15,12 +15,12 @@ const DEFAULT_PORT: u16 = 5432;
 const SYSTEM_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// A PostgreSQL URL, with libpq's variables for what it leaves out.
+/// A PostgreSQL URL. Missing parts are taken from libpq's environment variables.
 pub(super) struct ServerUrl {
     pub host: String,
     pub port: u16,
     pub user: String,
-    /// Only selects a line of the password file.
+    /// Used only to select a line of the password file.
     pub database: Option<String>,
     pub password: Option<Zeroizing<String>>,
     pub ca_file: Option<PathBuf>,
@@ -119,7 +119,7 @@ fn ca_path(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Pat
         return found
             .ok_or_else(|| needs_ca("this machine has no bundle of trusted CAs; install ca-certificates"));
     }
-    // No shell expands a `~` inside a URL.
+    // Expand `~` here, because shells do not expand it inside a URL.
     let path = match (value.strip_prefix("~/"), variable("HOME")) {
         (Some(below), Some(home)) => PathBuf::from(home).join(below),
         _ => PathBuf::from(value),

@@ -120,7 +120,8 @@ impl Member {
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
-            // A setting without a wanted value may have been unset by the latest change.
+            // A setting that is absent from the configuration may have been unset by the latest change. So for such a
+            // setting, the member's report is current only if it covers the latest revision.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,

@@ -52,7 +52,7 @@ struct Report {
 struct Outcome {
     tenant: String,
     to: String,
-    /// `None` until its database has been measured.
+    /// `None` until the tenant's database has been measured or backed up.
     database_bytes: Option<u64>,
     #[serde(flatten)]
     plan: Plan,
@@ -117,7 +117,7 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
     planner.verdict(&drain, &plans)
 }
 
-/// The size of each of the group's databases that has been measured or backed up, by its tenant's id.
+/// The database sizes of the group's tenants, by tenant id. Omits a database that was never measured or backed up.
 async fn sizes(session: &Session, group: &str) -> Result<BTreeMap<String, u64>, Failure> {
     let (mut tenants, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
     tenants.retain(|one| one.placement.as_ref().is_some_and(|placement| placement.group == group));

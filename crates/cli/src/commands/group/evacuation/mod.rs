@@ -1,4 +1,5 @@
-//! `reeve group progress` and `reeve group cancel`, and waiting for a drain or a recovery that the registry runs.
+//! `reeve group progress` and `reeve group cancel`, and the code that waits for an evacuation. An evacuation is a
+//! drain, an upgrade or a recovery of a group, and is run by the registry.
 
 pub(crate) mod drain;
 pub(crate) mod recover;
@@ -161,7 +162,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
 #[derive(Default)]
 struct RunningMoves {
     meter: Meter,
-    /// By tenant: why its move is offline, or what its switch waits for.
+    /// The last message printed for each tenant: why its move is offline, or what its switch waits for.
     reported: BTreeMap<String, String>,
 }
 
@@ -232,7 +233,7 @@ struct View {
     to: String,
     actor: String,
     create_time: String,
-    /// Empty while it runs.
+    /// Empty while the evacuation runs.
     end_time: String,
     per_tenant_reason: String,
     /// Only for an upgrade.
@@ -252,7 +253,7 @@ struct TenantView {
     tenant: String,
     state: String,
     method: String,
-    /// 0 unless it is an upgrade.
+    /// The wave in which an upgrade moves the tenant. 0 in a drain or a recovery.
     wave: u32,
     to: String,
     operation: String,

@@ -70,7 +70,7 @@ struct Outcome {
     operation: String,
     /// The recovered tenant has everything that was committed by this time.
     data_time: String,
-    /// From `data_time` to `last_seen`, or else to the start of the recovery.
+    /// The time from `data_time` to the report's `last_seen`. If that is unknown, to the start of the recovery.
     lost_ms_at_most: Option<u64>,
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -157,9 +157,10 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// Whether a group is fenced and none of its agents reports. False if that cannot be read.
+/// Whether a group is fenced and none of its agents reports. False if the group cannot be fetched.
 ///
-/// An agent may have stopped a moment ago, so this waits until one reports or all have been silent for long enough.
+/// An agent may have stopped only a moment ago. So this waits until an agent reports, or until all agents have been
+/// silent for `AGENT_SILENT_MS`.
 pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
     let mut before = Duration::ZERO;
     while let Ok(group) = get(session, group).await

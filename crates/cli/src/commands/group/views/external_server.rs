@@ -11,7 +11,7 @@ pub struct ExternalServer {
     /// The writer endpoint. Empty until an agent has reported it.
     pub server: String,
     pub readers: Vec<Endpoint>,
-    /// Empty if the agent does not recognize it.
+    /// The provider's name. Empty if the agent does not recognize the provider.
     pub provider: String,
     pub account: String,
     pub capabilities: Vec<String>,

@@ -30,7 +30,7 @@ pub struct Group {
     pub members: Vec<Member>,
     pub databases: u32,
     pub capacity: u32,
-    /// Set if a provider runs the server. `primary` is then the acting agent.
+    /// Set if a provider runs the server. `primary` then names the acting agent; the other agents are spares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalServer>,
     #[serde(flatten)]
@@ -44,9 +44,9 @@ pub struct Member {
     pub endpoints: Vec<Endpoint>,
     pub postgres_version: String,
     pub last_seen_ms: Option<u64>,
-    /// `None` while its state is unknown.
+    /// `None` while the member's state is unknown.
     pub lag_bytes: Option<u64>,
-    /// The registry has recorded that its agent sends no heartbeats.
+    /// Whether the registry has recorded that the member's agent sends no heartbeats.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
     /// Why this agent of an external group cannot use the server.

@@ -13,7 +13,7 @@ use crate::output::{Page, ago_ms};
 pub struct GroupPolicy {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, String>,
-    /// The zone that holds every member.
+    /// If all members are in one zone, that zone.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub only_zone: String,
     /// A member with priority 0 is never promoted.

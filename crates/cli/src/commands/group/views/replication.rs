@@ -28,7 +28,8 @@ pub struct Replication {
     /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The primary's lease as configured for the group. An election waits for `lease_in_force_ms`.
+    /// The configured length of the primary's lease. After a change, an election waits for `lease_in_force_ms`, which
+    /// can still be the previous length.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.
@@ -48,7 +49,7 @@ pub struct MemberReplication {
     pub in_quorum: bool,
     pub readable: bool,
     pub unhealthy: bool,
-    /// WAL that it has not received. The three lags are `None` while no primary reports.
+    /// The WAL that the member has not received. This field and the next two are `None` while no primary reports.
     pub lag_bytes: Option<u64>,
     pub replay_lag_bytes: Option<u64>,
     pub replay_lag_ms: Option<u64>,
@@ -165,7 +166,7 @@ impl MemberReplication {
         }
     }
 
-    /// Formats the replay lag. A registry of release 0.1 reports only what a standby has received.
+    /// Formats the replay lag, or else the receive lag, which is all that a registry of release 0.1 reports.
     fn replay_lag(&self) -> String {
         match (self.replay_lag_bytes, self.replay_lag_ms) {
             (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
@@ -369,7 +370,7 @@ impl Show for History {
 
     fn page(&self) -> Page {
         let row = |one: &Promotion| {
-            // Timelines begin at 1. A handover between an external group's agents has none.
+            // A handover between an external group's agents has timeline 0, and no LSN or duration to show.
             let measured = |text: String| match one.timeline {
                 Some(0) => String::new(),
                 _ => text,
@@ -384,7 +385,7 @@ impl Show for History {
                 measured(timeline.unwrap_or_else(|| "abandoned".to_owned())),
                 measured(one.lsn.clone()),
                 measured(one.took.clone()),
-                // The cluster's name is the same in every row.
+                // Drop the `spiffe://CLUSTER/` prefix, which is the same in every row.
                 one.actor.splitn(4, '/').last().unwrap_or_default().to_owned(),
                 one.reason.clone(),
             ]

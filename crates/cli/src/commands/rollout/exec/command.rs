@@ -1,4 +1,4 @@
-//! Runs the command once, with a loopback port that is tunnelled to one database.
+//! Runs the user's migration command once, with a loopback port that is tunnelled to one database.
 
 use std::ffi::OsString;
 use std::io;
@@ -19,7 +19,8 @@ use crate::session::Session;
 
 const HOST: &str = "127.0.0.1";
 const LINE_BYTES_MAX: u64 = 64 << 10;
-/// How long output is read after the command has ended. A process that it left behind may hold the pipes.
+/// How long output is read after the command has ended. The limit is needed because a background process of the
+/// command may keep the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 /// These variables would send libpq to another server, or make it require TLS.
 const OVERRIDING: [&str; 7] = [
@@ -32,7 +33,7 @@ const OVERRIDING: [&str; 7] = [
     "PGSSLROOTCERT",
 ];
 
-/// The login details, which are the agent's first message.
+/// The database login, which the agent sends as the tunnel's first message.
 pub(super) struct Login<'a> {
     user: &'a str,
     pub(super) database: &'a str,

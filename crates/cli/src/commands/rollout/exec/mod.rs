@@ -1,5 +1,5 @@
-//! `reeve rollout exec`: runs the team's own migration tool on the template, and then on each tenant as the rollout
-//! reaches it.
+//! `reeve rollout exec`: runs the user's own migration tool, first on the channel's template database, and then on
+//! each tenant as the rollout reaches it.
 
 mod command;
 mod runner;

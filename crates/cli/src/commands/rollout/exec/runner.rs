@@ -1,4 +1,4 @@
-//! Connects to each agent that waits for the command, and runs it.
+//! Connects to each agent that is waiting to migrate a database, and runs the user's command through that connection.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -19,8 +19,8 @@ use crate::session::Session;
 use crate::{transfer, wait};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// The registry keeps showing an agent's port until the agent's next heartbeat. A port that is still shown after this
-/// time belongs to a new attempt.
+/// How long to wait after an attempt before connecting again. The operation still lists the agent's old port until the
+/// agent's next heartbeat. A port that is listed after this time belongs to a new attempt.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Runner<'a> {
@@ -35,7 +35,7 @@ impl<'a> Runner<'a> {
         Ok(Runner { session, connector, command })
     }
 
-    /// Serves every migration that the rollout starts. It returns only if it cannot go on.
+    /// Runs the command for every tenant migration that the rollout starts. Returns only on a failure.
     pub(super) async fn serve_rollout(&self, id: &str) -> Failure {
         let (mut seen, mut serving) = (BTreeSet::new(), FuturesUnordered::new());
         let mut poll = Box::pin(self.running_tenants(id));
@@ -99,7 +99,7 @@ impl<'a> Runner<'a> {
                     let _ = connection.get_ref().0.set_nodelay(true);
                     dump = self.attempt(Tunnel::new(connection), &operation.tenant_id, slug).await?;
                 }
-                // The agent gives up after a minute, which pauses the rollout.
+                // Keep trying. If no connection succeeds for a minute, the agent gives up and the rollout pauses.
                 Err(failure) => self.session.complain(&format!("warning: {id}: {failure}")),
             }
             not_before = Instant::now() + RECONNECT_AFTER;
@@ -117,7 +117,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns the dump, if the agent sent a complete one. If the connection ends early, the operation has the reason.
+    /// Runs the command once. Returns the template's dump, if the agent sent a complete one. A connection that ends
+    /// early is not an error here, because the operation reports the cause.
     async fn attempt(
         &self,
         mut tunnel: Tunnel,
@@ -128,7 +129,7 @@ impl<'a> Runner<'a> {
             return Ok(None);
         };
         let message = Zeroizing::new(message);
-        // With a fixed port, another tenant's step may have been listening.
+        // If the agent has a fixed port, this connection may have reached another tenant's migration.
         let Some(login) = Login::parse(&message).filter(|login| login.database == tenant) else {
             return Ok(None);
         };

@@ -11,7 +11,7 @@ pub struct SlowLog {
     pub threshold_ms: u32,
     /// Newest first.
     pub statements: Vec<SlowStatement>,
-    /// The members that do not log now, and why.
+    /// The members that currently log no slow statements, each with the reason.
     pub not_checked: Vec<String>,
 }
 
@@ -19,7 +19,7 @@ pub struct SlowLog {
 pub struct SlowStatement {
     pub member: String,
     pub start_time: String,
-    /// It ran at least this long.
+    /// A lower bound, because the agent only samples the running statements.
     pub duration_ms: u64,
     pub waited_for_lock: bool,
     pub statement: String,

@@ -9,10 +9,10 @@ use crate::output::{Page, Show, bytes, col, cut, printable, rough, spare, table,
 #[derive(Debug, Default, Serialize)]
 pub struct Activity {
     pub sessions: Vec<Session>,
-    /// Including those that are not listed.
+    /// The number of all sessions, including those that `sessions` omits.
     pub session_count: u32,
     pub statements: Vec<Statement>,
-    /// The largest, from the primary.
+    /// The largest tables, as measured on the primary.
     pub tables: Vec<Table>,
     /// Only if the group logs slow statements.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -54,7 +54,8 @@ impl Column {
             return Ok(Column::Ignored);
         }
         let (prefix, key) = heading.split_once('.').unwrap_or((heading, ""));
-        // In `SETTING.BEDS` the capitals are the heading's style; in `setting.maxBeds` they are part of the name.
+        // Convert the key to lower case only if the prefix has capitals too. In `SETTING.BEDS` they are the heading's
+        // style, but in `setting.maxBeds` they are part of the name.
         let key = match prefix.contains(char::is_uppercase) {
             true => key.to_lowercase(),
             false => key.to_owned(),
@@ -105,7 +106,7 @@ impl Cell {
     }
 }
 
-/// Also removes the invisible characters that come along when text is pasted.
+/// Trims white space, and the invisible characters that pasted text often has.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
 }

@@ -132,7 +132,7 @@ impl Entry {
                 self.claim_kinds.insert(*kind);
                 for text in items(cell, *kind == Kind::Domain) {
                     let claim = checked(&text, claim::parse(*kind, &text))?;
-                    // Without this, "none" or half of "cho ray.example" would be claimed.
+                    // Require a dot. Otherwise "none", or the "cho" of "cho ray.example", would become a domain.
                     if *kind == Kind::Domain && !claim.key().contains('.') {
                         return Err(format!("{text:?} is not a domain: it has no dot"));
                     }

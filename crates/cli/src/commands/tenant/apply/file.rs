@@ -11,7 +11,7 @@ pub(super) struct File {
     /// With `\n` as the only line ending.
     pub text: String,
     pub is_yaml: bool,
-    /// The encoding is a guess.
+    /// The file was not Unicode, so Windows-1252 was assumed.
     pub is_windows_1252: bool,
 }
 

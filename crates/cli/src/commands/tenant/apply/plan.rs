@@ -71,7 +71,8 @@ pub(super) async fn make(
     Ok(steps)
 }
 
-/// The claims that a row wants and another tenant has. Each is a problem unless that tenant's own row gives it up.
+/// The claims that a row wants but that another tenant currently has. Adds a problem for each such claim, unless the
+/// other tenant's row gives the claim up.
 fn moving_claims(
     entries: &[(Position, Entry)],
     tenants: &[v1::Tenant],
@@ -103,7 +104,7 @@ async fn step(
     existing: Option<&v1::Tenant>,
     moving: &BTreeSet<Claim>,
 ) -> Result<Step, Failure> {
-    // The registry would refuse a claim that its present tenant has not given up yet.
+    // Validate without the moving claims. The registry would refuse them, because their tenants still have them.
     let mut trial = entry.clone();
     trial.claims.retain(|claim| !moving.contains(claim));
     let (action, details, hands_over) = match existing {
@@ -248,7 +249,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
     }
 }
 
-/// Checks that all new tenants fit together. The registry has only checked each one alone.
+/// Checks that the regions have capacity for all new tenants together. The registry has checked each one only alone.
 async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Problems) -> Result<(), Failure> {
     let groups = group::all(session, "").await?.groups;
     let mut wanted: BTreeMap<(&str, bool), u32> = BTreeMap::new();
@@ -282,7 +283,7 @@ pub(super) fn is_about_row(failure: &Failure) -> bool {
     !matches!(failure.exit, Exit::Error | Exit::Auth | Exit::Unavailable)
 }
 
-/// A failure in one line, with the column's name in place of the API's.
+/// Formats a failure as one line, and replaces the name of an API field by the name of the file's column.
 pub(super) fn row_message(failure: &Failure) -> String {
     const COLUMNS: [(&str, &str); 6] = [
         ("schema.channel:", "channel:"),

@@ -6,8 +6,8 @@ use super::problems::Problems;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// The header is looked for in this many non-empty rows.
 const HEADER_ROWS_MAX: usize = 20;
-/// A sentinel last row. If it is missing after parsing, an unclosed quote has swallowed the rest of the file, which the
-/// `csv` crate allows.
+/// A sentinel that is appended as the last row. The `csv` crate lets an unclosed quote swallow the rest of the file,
+/// so a missing sentinel reveals such a quote.
 const END: &str = "\0";
 
 struct Record {
@@ -62,7 +62,7 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
     let mut number = 0;
     // Reading from memory with flexible lengths cannot fail; if it did, END would be missing.
     let records = reader.into_byte_records().map_while(Result::ok).map(move |record| {
-        // The crate skips blank lines, and a record's position is before them.
+        // Count blank lines for the row number. The `csv` crate skips them, but a record's position points before them.
         let start = record.position().map_or(0, |position| position.byte() as usize);
         let blank = text.as_bytes().iter().skip(start).take_while(|byte| **byte == b'\n');
         number += blank.count() as u64 + 1;

@@ -190,15 +190,17 @@ async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
         delete_copy(session, copy, true).await?;
     }
     match request_erasure(session, copy, None).await {
-        // The registry evaluates policies before the tenant's state, so this error means that the policies allow it.
+        // The copy is not deleted yet, so its erasure is refused with `WrongState`. The registry evaluates policies
+        // first, so that error shows that the policies allow the erasure.
         Err(failure) if !copy.deleted && failure.reason == Some(ErrorReason::WrongState) => Ok(()),
         tried => tried.map(drop),
     }
 }
 
-/// Erases the copies. Each deletion and erasure is a separate call, which policies check and the copy's audit chain
-/// records. The tenant itself is erased last, so that repeating the command after a copy's approval does not need the
-/// tenant's approval again.
+/// Deletes and erases the copies, with separate calls, so that policies and the audit log apply to each copy.
+///
+/// The caller erases the original tenant afterwards. An approval can be used only once, so in the other order, a run
+/// that stops to wait for a copy's approval would already have spent the tenant's.
 async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
     let mut waiting: Option<Failure> = None;
     for copy in copies {
@@ -227,8 +229,8 @@ async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
             copy.slug
         ));
     }
-    // The dry run returns the name to confirm with. It is the id if the tenant has no backups, since its slug is then
-    // forgotten.
+    // A dry run returns the name to confirm with. That is the slug, or the id if the deleted copy has no backups,
+    // because the registry has then forgotten the slug.
     let tried = request_erasure(session, copy, None).await?;
     let receipt = Receipt::from(tried.erasure.unwrap_or_default());
     finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await
@@ -243,7 +245,7 @@ async fn delete_copy(
         request_id: reeve_client::request_id(),
         tenant: copy.tenant_id.clone(),
         confirm: copy.slug.clone(),
-        // The copy's erasure may still be rejected, so keep the final backup that allows an undelete.
+        // Skip only the drill. The erasure may still be rejected, and an undelete then needs the final backup.
         skip_drill: true,
         validate_only,
         ..Default::default()
@@ -252,7 +254,7 @@ async fn delete_copy(
     Ok(response.into_inner().operation)
 }
 
-/// A dry run, unless it is confirmed.
+/// Requests the copy's erasure. Without `confirm`, this is a dry run.
 async fn request_erasure(
     session: &Session,
     copy: &TenantCopy,

@@ -118,7 +118,8 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// Replaced databases on the tenant's group are dropped with it. Those on other groups stay until they expire.
+/// A warning about the tenant's former databases, which restores have replaced. Those on the tenant's group are dropped
+/// with the tenant. Those on other groups stay until they expire.
 fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String {
     let group = tenant.placement.as_ref().map(|placement| &placement.group);
     let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);

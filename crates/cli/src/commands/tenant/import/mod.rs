@@ -80,7 +80,8 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
 }
 
 impl Import {
-    /// The channel, or an empty one if the caller may not read channels. The agent then checks the history instead.
+    /// Fetches the channel.
+    /// It is empty if the caller may not read it; only the agent then checks the migration history.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
         let channel = crate::commands::schema::get(session, &self.create.channel).await;
         channel.unwrap_or_default()
@@ -217,7 +218,7 @@ fn cannot_open(error: OpenError, from: &str) -> Failure {
 async fn check_large_objects(session: &Session, channel: &str) -> Result<(), Failure> {
     let is_refused = match crate::commands::schema::get(session, channel).await {
         Ok(schema) => !schema.large_objects,
-        // The caller may not be allowed to read channels.
+        // If the caller may not read the channel, leave the check to the agent.
         Err(failure) => failure.reason == Some(ErrorReason::SchemaNotFound),
     };
     if !is_refused {
@@ -246,7 +247,7 @@ async fn send(
         agent.flush().await.map_err(Stopped::Agent)?;
         bar.inc(frame.len() as u64);
     }
-    // Without the last frame, the agent discards what it has received.
+    // On an error, return without the final empty frame, so that the agent discards what it has received.
     converted.await.map_err(Stopped::Here)?;
     agent.write_u32(0).await.map_err(Stopped::Agent)?;
     agent.flush().await.map_err(Stopped::Agent)?;
@@ -255,7 +256,8 @@ async fn send(
     Ok(())
 }
 
-/// Starts `work` at once. Unlike a blocking task, a thread that waits for input does not keep the program from exiting.
+/// Starts `work` at once on a plain thread.
+/// A Tokio blocking task that waits for input would keep the program from exiting.
 fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> impl Future<Output = Result<T, Failure>> {

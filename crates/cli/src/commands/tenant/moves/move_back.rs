@@ -1,4 +1,5 @@
-//! `reeve tenant move-back`: returns a tenant to its kept source, and first shows the writes that this loses.
+//! `reeve tenant move-back`: returns a tenant to the database that its last move left behind on the former group.
+//! It first shows the writes that would be lost.
 
 use clap::Args;
 use reeve_client::v1;

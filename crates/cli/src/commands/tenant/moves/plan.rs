@@ -24,7 +24,7 @@ const CONCURRENT_INSPECTIONS: usize = 4;
 pub(crate) struct Planner<'a> {
     session: &'a Session,
     options: MoveArgs,
-    /// Set by the first inspection that times out, so that a group's other tenants do not wait as long.
+    /// Set when an inspection times out. The remaining tenants are then not inspected, to avoid a timeout for each.
     is_agent_silent: Cell<bool>,
 }
 
@@ -33,7 +33,7 @@ impl<'a> Planner<'a> {
         Planner { session, options, is_agent_silent: Cell::new(false) }
     }
 
-    /// The dry run of one move. It starts an inspection, so it has a request id of its own.
+    /// The request for a dry run of one move. The dry run starts an inspection operation, so it needs a new request id.
     pub fn request(&self, tenant: &str, to: &str) -> v1::MoveTenantRequest {
         v1::MoveTenantRequest {
             request_id: reeve_client::request_id(),
@@ -182,7 +182,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether a dry run was refused for this tenant or target, and not for the caller's role or an outage.
+/// Whether a dry run was refused because of this tenant or target, and not because of the caller's role or an outage.
 fn is_about_the_move(status: &Status) -> bool {
     let by_policy = reeve_proto::error::info(status).metadata.contains_key("policy");
     let failure = Failure::from(status.clone());

@@ -84,7 +84,7 @@ impl Edit {
     ) -> v1::UpdateTenantRequest {
         let mut request = v1::UpdateTenantRequest { request_id, validate_only, ..Default::default() };
         let tenant = request.tenant.insert(v1::Tenant { id: self.id, etag: self.etag, ..Default::default() });
-        // Other fields stay empty, so that a repeated request is identical even if they have changed meanwhile.
+        // Leave the other fields empty, so that a repeated request is identical even if the tenant has changed since.
         for (path, _) in fields.into_iter().filter(|(_, is_sent)| *is_sent) {
             match path {
                 "claims" => tenant.claims = self.wanted.claims.iter().map(convert::claim).collect(),

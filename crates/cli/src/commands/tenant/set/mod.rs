@@ -127,7 +127,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     super::print(answer.into_inner().tenant, would, args.trial, session)
 }
 
-/// The first item to remove that the tenant does not have. It is most likely a typo.
+/// The first claim, label or setting that the flags remove but the tenant does not have. That is probably a typo.
 fn first_absent(fields: &Fields, claims: &[reeve_client::Claim], args: &Set) -> Option<String> {
     let claim = claims.iter().find(|claim| !fields.claims.contains(claim));
     let label = args.unlabel.iter().find(|name| !fields.labels.contains_key(*name));

@@ -11,7 +11,7 @@ pub fn pair(text: &str) -> Result<(String, Setting), String> {
     Ok((name, exact(value(&text))?))
 }
 
-/// Refuses a number that the API, which sends numbers as doubles, could round.
+/// Refuses an integer that is too large for a double. The API sends numbers as doubles, and would round it.
 pub fn exact(setting: Setting) -> Result<Setting, String> {
     const EXACT_MAX: u64 = 1 << 53;
     match setting {
@@ -29,7 +29,7 @@ pub fn value(text: &str) -> Setting {
     }
     match (text.to_ascii_lowercase().parse(), text.parse::<i64>()) {
         (Ok(value), _) => Setting::Bool(value),
-        // A postcode or a phone number keeps its leading zero or plus sign.
+        // Text with a leading zero or plus sign, such as a postcode or a phone number, stays text.
         (_, Ok(number)) if number.to_string() == text => Setting::Int(number),
         _ => Setting::Text(text.to_owned()),
     }

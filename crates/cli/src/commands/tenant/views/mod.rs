@@ -40,7 +40,7 @@ pub struct Tenant {
     pub schema_applied: u32,
     /// 0 means the newest version.
     pub schema_target: u32,
-    /// The names of those two versions, if the channel is pushed.
+    /// The names of the applied version and the target version. Empty unless the channel was pushed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schema_applied_name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -54,7 +54,7 @@ pub struct Tenant {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
     pub current_operation: String,
-    /// Why a restore fenced the tenant. Omitted if it is not fenced.
+    /// Why a restore of the registry has fenced the tenant. Omitted if the tenant is not fenced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fenced_because: Vec<String>,
     pub create_time: String,

@@ -38,7 +38,7 @@ pub struct Load {
     pub connections: u32,
     pub lock_waits: u32,
     pub size_bytes: Option<u64>,
-    /// A standby has no recent figures.
+    /// Whether a standby has no recent measurements, so that the numbers are lower bounds.
     pub incomplete: bool,
 }
 

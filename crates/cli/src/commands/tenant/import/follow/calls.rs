@@ -1,4 +1,4 @@
-//! The calls to the registry and the agent that an import makes while it follows its source.
+//! The calls that `tenant import --follow` makes to the registry and the agent.
 
 use futures::future::LocalBoxFuture;
 use reeve_client::tunnel::Tunnel;

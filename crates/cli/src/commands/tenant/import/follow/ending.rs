@@ -1,4 +1,4 @@
-//! Ends an import that follows its source, and reports the final state of the tenant and the source.
+//! Ends `tenant import --follow`, and reports the final state of the tenant and of the source database.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// How long to wait for the undo. An import holds its slug until then, and the user may repeat the command at once.
+/// How long to wait for a failed import to be undone. Until then its slug is taken, so an immediate retry would fail.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Cleans up and prints the result. `ended` is the finished operation, or the error that stopped the import earlier.
@@ -42,7 +42,7 @@ pub(super) async fn conclude(
     }
 }
 
-/// Waits for the undo, and returns the command's error or the operation's, whichever explains more.
+/// Waits until the import is undone. Returns this command's error or the operation's error, whichever explains more.
 async fn explain(run: &Run<'_>, ended: Result<v1::Operation, Failure>, session: &Session) -> Failure {
     let verdict = |operation: &v1::Operation| {
         let unconfirmed = || Failure::error(format!("{} ended before the switch", operation.id), "");

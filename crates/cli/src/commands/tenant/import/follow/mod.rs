@@ -1,6 +1,8 @@
-//! `--follow`: imports a live database while it takes writes, and closes it at the switch.
+//! `reeve tenant import --follow`: copies a live database (the source) while it takes writes. At the switch to the new
+//! tenant, the source is closed to all sessions.
 //!
-//! `reeve_import::follow` does the work on the source. This module makes its calls, and prints what it reports.
+//! `reeve_import::follow` does the work on the source. This module gives it access to the registry and the agent, and
+//! prints what it reports.
 
 mod calls;
 mod ending;
@@ -71,7 +73,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         session,
     )?;
     if import.create.trial.dry_run {
-        // Release the source first: the trial reads the whole database, and must not block a real import meanwhile.
+        // Disconnect first.
+        // The dry run reads the whole database, and these sessions would block a real import meanwhile.
         drop(closer);
         drop(foreign);
         let (dump, order) = import.read(&channel, None, session).await?;
@@ -101,7 +104,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
 
 /// Validates the new tenant with the registry, before the source is touched.
 async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
-    // The caller may not be allowed to read the cluster's version.
+    // Ignore an error, because the caller may not be allowed to read the cluster's version.
     if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
         return Err(too_old(&import.create.slug));
     }

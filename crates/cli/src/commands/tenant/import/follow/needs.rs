@@ -1,4 +1,4 @@
-//! Prints what an import needs on its source, and what it will create and alter there.
+//! Prints what `tenant import --follow` requires of the source database, and what it will create and alter there.
 
 use reeve_import::follow::{Closer, Need, Needs, Plan, SLOTS};
 
@@ -6,7 +6,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::bytes;
 use crate::session::{Colour, Session};
 
-/// Prints both lists, and fails unless every need is met.
+/// Prints the requirements, and fails unless all are met. Then prints the planned changes to the source.
 pub(super) fn show<'a>(
     needs: Needs<'a>,
     leftovers: &[String],

@@ -1,4 +1,4 @@
-//! Catches the signals that would otherwise end an import before it has restored its source.
+//! Catches the signals that would otherwise end an import before it has undone its changes to the source database.
 
 use futures::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -21,7 +21,7 @@ use crate::backup::fixture::{DAY, announce, cluster, identity, tenant};
 use crate::fixture::{TestCluster, name};
 use crate::tenant::lineage::family;
 
-/// Tenant 1's report. With `is_observed`, its agent has just checked the tenant.
+/// Returns the compliance report for tenant 1. If `is_observed`, the agent has just checked that tenant.
 pub fn report<'a>(
     world: &'a TestCluster,
     is_observed: bool,

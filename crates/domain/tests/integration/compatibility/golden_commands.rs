@@ -553,7 +553,7 @@ fn variants() -> Vec<String> {
         of::<Setting>("Setting"),
         of::<SettingState>("SettingState"),
         of::<reeve_domain::tenant::Class>("Class"),
-        // The remaining types are not in log entries. Applying an entry stores them in State or in the archive.
+        // The list also covers the enums that end up in State or in the archive when an entry is applied.
         of::<reeve_domain::Answer>("Answer"),
         of::<reeve_domain::Event>("Event"),
         of::<reeve_domain::Refusal>("Refusal"),

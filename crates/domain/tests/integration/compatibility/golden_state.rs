@@ -157,13 +157,13 @@ fn busy() -> State {
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
-    // The golden files predate the record of who invited whom, which the replayed log covers.
+    // Clear `identities`, which the golden files predate. The log in `replay.rs` covers that field.
     world.state.identities = Default::default();
     world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
 }
 
-/// A new field of State must be added here too.
+/// Destructures State, so that a new field fails to compile until it is listed here with the test that covers it.
 #[test]
 fn a_state_with_every_field_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
@@ -213,7 +213,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         database_settings: _,
         replication: _,
         openings: _,
-        // Covered in `backups::golden` and `migrations::golden`.
+        // Covered in `backup::golden` and `schema::migrations::golden`.
         backup_stores: _,
         store_checks: _,
         // Covered in `keys`.
@@ -235,7 +235,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         erasures: _,
         // Covered in `external_groups`.
         external_groups: _,
-        // Covered by the replayed log.
+        // Covered by the log in `replay.rs`.
         masks: _,
         key_failures: _,
         silent: _,

@@ -21,7 +21,8 @@ fn gather<'a>(pieces: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<Option<St
     Ok(state)
 }
 
-/// Checks the round trip. It compares hashes too, as nodes do, because they cover the order in which requests expire.
+/// Checks that splitting and reassembling gives the same State. Also compares the hashes, as nodes do, because a hash
+/// covers the order in which remembered requests expire.
 fn check(state: &State) {
     let gathered = gather(&cut(state)).unwrap().unwrap();
     assert!(gathered == *state, "at revision {}", state.revision);

@@ -1,9 +1,12 @@
-//! Two releases must derive the same State from the same log. During an upgrade, nodes of both releases run together.
-//! If they differ, the minority is stopped permanently and the audit chains diverge.
+//! Two releases must derive the same State from the same log, because nodes of both run together during an upgrade.
+//! If their States differed, the audit chains would diverge and the nodes in the minority would stop permanently.
 //!
 //! `golden_commands.rs` pins the bytes of commands, and this module pins the result of applying them. Each cluster
-//! version has a recorded log with every command and every refusal that State stores, and the hash of State after each
-//! entry. Many messages are part of State: refusal reasons, what an operation waits for, and audit records' text.
+//! version has a recorded log, with the hash of State after each entry. The log contains every command, and every
+//! refusal that State stores.
+//!
+//! Rewording a message can fail these tests, because State stores many: refusal reasons, what an operation waits for,
+//! and the text of audit records.
 
 use std::collections::BTreeSet;
 

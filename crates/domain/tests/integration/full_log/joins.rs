@@ -40,7 +40,7 @@ pub fn joins(world: &mut TestCluster) {
     for region in ["eu", "us"] {
         world.say(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
     }
-    // The only node cannot be removed.
+    // Both are refused: node 1 is the only node, and node 9 does not exist.
     for node in [1, 9] {
         world.say(Command::RemoveNode { node: NodeId(node) });
     }

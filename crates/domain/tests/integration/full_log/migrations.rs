@@ -23,7 +23,7 @@ pub fn rollout(world: &mut TestCluster) {
     }
 }
 
-/// Gives a channel whose migrations are code one version, and a template for the next.
+/// Adds a channel that is migrated by `rollout exec`. Rolls out its first version, and builds the second's template.
 pub fn code(world: &mut TestCluster) {
     world.say(upload("r1"));
     let mut first = exec::order(2, "r1");

@@ -273,7 +273,8 @@ fn credentials(world: &mut TestCluster) {
     }
     world.timeout(&operation(40));
     done(world, 40);
-    // The next rotation waits for a holder that never acknowledges. The one after it is for a leak, and does not wait.
+    // The next rotation times out waiting for a holder that never acknowledges. The rotation after that is for a
+    // leaked password, and so waits for no holder.
     world.say_as(lab(), read(2, "lab-2"));
     world.say(rotate(42, 3, 60_000, false));
     done(world, 42);
@@ -355,7 +356,7 @@ fn schemas(world: &mut TestCluster) {
         let order = world.order(serial, &format!("shop-{serial}"), "vn", None);
         world.say(Command::CreateTenant(Create { channel: name(channel), target, ..order }));
     };
-    // Accepted or refused, each answer is part of the kept State.
+    // Ignore the results: State remembers each answer, so refusals are as useful here as successes.
     for versions in ["a c", "a c", "a2 c", "a", "a b c", "a c d"] {
         let _ = world.push("a a2 b c s", shop(versions));
     }

@@ -71,7 +71,7 @@ fn unhex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|d| u8::from_str_radix(std::str::from_utf8(d).unwrap(), 16).unwrap()).collect()
 }
 
-/// The serialized names of an enum's variants, except `Rehearse`, which only dry runs use and which is never stored.
+/// Returns the serialized names of an enum's variants. Leaves out `Rehearse`, a dry run that is never stored.
 pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
     let mut found = Vec::new();
     let result = T::deserialize(VariantCollector(&mut found));

@@ -35,7 +35,7 @@ fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
     assert_eq!(second.reason, "tuning; set work_mem=9MB; unset jit");
 
     assert!(world.say(configure("vn-1", "jit work_mem=9MB")).record.is_none());
-    // After a rejection the same value is a request to try again.
+    // After the agent has rejected a value, setting the same value again makes the agent retry it.
     world.report_config("vn-1", &[("work_mem", SettingState::Rejected)]);
     let again = world.say(configure("vn-1", "work_mem=9MB")).revision;
     assert_eq!(world.state.group_configs[&name("vn-1")].settings["work_mem"].revision, again);

@@ -86,7 +86,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
     assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
-    // An agent that enrolls again may be on another host.
+    // Enrolling again clears the attestation, because the agent may now be on another host.
     world.enrol("vn-1", "vn").outcome.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
     detect(&mut world, "vn-1", Status::Encrypted, Status::Encrypted);
@@ -113,7 +113,7 @@ fn a_regions_requirement_decides_placement_and_alerts_when_it_stops_holding() {
     assert_refused(create(&mut world, 13, false), "encryption at rest is required");
     send(&mut world, vn(false, false)).unwrap();
     assert_eq!(create(&mut world, 14, false).unwrap(), "vn-2");
-    // Tenant 11 still requires it.
+    // The alert stays open, because tenant 11 still requires encryption.
     assert_eq!(world.alerting(alert::Kind::EncryptionMissing), ["vn-1"]);
 }
 

@@ -18,7 +18,8 @@ use crate::fixture::external::{PROVIDER_CA, endpoint, mint, redeem, server};
 use crate::fixture::standbys::confirm_admission;
 use crate::fixture::{TestCluster, name};
 
-/// The own group eu-1, and the external group rds with its spare agent rds-2 and the tenant 1.
+/// A cluster with eu-1, a group that Reeve runs itself, and the external group rds.
+/// The external group has the acting agent rds-1, the spare agent rds-2, and tenant 1.
 fn fleet() -> TestCluster {
     let mut world = founded();
     world.add_external("rds-1", "rds", "vn");
@@ -175,7 +176,7 @@ fn a_spare_takes_over_from_an_agent_that_is_silent_or_cannot_use_the_server() {
         ((Primary, GRACE_MS), (Standby, GRACE_MS), None),
         ((Stopped, GRACE_MS), (Stopped, GRACE_MS), None),
         ((Stopped, 500), (Standby, GRACE_MS), None),
-        // The server is back, and the spare has noticed first.
+        // The server was down and is back. The spare noticed first, which is no reason to take over.
         ((Stopped, 600_000), (Standby, 500), None),
         ((Stopped, GRACE_MS), (Standby, GRACE_MS), stopped),
     ] {
@@ -207,7 +208,7 @@ fn a_spare_on_another_server_never_takes_over() {
     ];
     for (change, why) in cases {
         let mut world = fleet();
-        // The acting agent's last report does not name the server.
+        // This report has no system identifier, so the spare must be compared with an earlier report.
         world.report_external("rds-1", read_only);
         silence(&mut world, "rds-1");
         world.report_external("rds-2", change);
@@ -247,7 +248,7 @@ fn an_operation_outlasts_an_outage_of_the_server() {
     let mut world = fleet();
     world.create(2, "bach-mai", "vn", None);
     let id = world.operation(2);
-    // The agent has not noticed yet.
+    // The server is down, but the agent has not reported that yet, so its step keeps being retried.
     for _ in 0..7 {
         let mut report = world.report_of(&id, Outcome::Retry).unwrap();
         report.code = "NOT_PRIMARY".into();

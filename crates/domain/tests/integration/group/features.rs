@@ -38,7 +38,7 @@ const EXTERNAL: &str = "vn-2";
 /// The fixture's tenants are at version 6.
 const VERSIONS: &str = "1 2 3 4 5 6";
 
-/// Tenants 1 and 2 are on the own group vn-1. vn-2 is external and empty. Their region archives WAL.
+/// Tenants 1 and 2 are on vn-1, which Reeve runs itself. vn-2 is external and empty. Their region archives WAL.
 fn world(capabilities: &[&str]) -> TestCluster {
     let mut world = archiving();
     for agent in ["vn-1", EXTERNAL] {
@@ -156,7 +156,7 @@ fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
 /// Makes tenant 1 depend on a feature, and returns once that has taken effect.
 type Need = fn(&mut TestCluster) -> Result<(), Refusal>;
 
-/// Each need, the feature that serves it, and the capability that provides that feature.
+/// Each way to depend on a feature, that feature, and the server capability, if any, that makes it available.
 const NEEDS: [(Need, Feature, Option<&str>); 5] = [
     (
         |world| allow(world).map(|operation| assert_eq!(world.finish(&operation), Status::Done)),
@@ -320,7 +320,7 @@ fn only_an_own_group_replays_an_archive() {
     let archived = report(&world, "vn-1", &[(0, world.now)]);
     send(&mut world, archived);
 
-    // The end of the former group's archive is not the tenant's latest data.
+    // `LatestTime` is refused: the archive of vn-1 lacks whatever the tenant has written since it moved.
     let refusal = refusal_of(Feature::PointInTimeRestore);
     assert_refused(world.start_restore(1, Point::LatestTime), &refusal);
     let restoring = world.start_restore(1, at(before_move)).unwrap();

@@ -39,7 +39,8 @@ fn damage(world: &mut TestCluster, member: &str) {
     applied.outcome.unwrap();
 }
 
-/// One round of the controller, after a report about tenant 1. Returns the details of the alerts of a kind.
+/// Runs one round of the controller after vn-1 has reported `check` for tenant 1.
+/// Returns the details of the alerts of this kind.
 fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<String> {
     let (mut reports, now) = (Reports::default(), Stamp(world.now));
     if let Some(check) = check {
@@ -67,7 +68,7 @@ fn damage_ends_only_with_a_later_clean_check_or_with_its_database() {
     let found = Check { damage: Some("table note".to_owned()), ..Check::default() };
     let alert = [format!("{ONE}: table note")];
     assert_eq!(round(&mut world, Some(found.clone()), Kind::DataDamaged), alert);
-    // The member is silent, has lost its results, or has older ones.
+    // The alert stays if the member is silent, has lost its results, or reports a check from before the damage.
     for report in [None, Some(Check::default()), checked(before - 1)] {
         assert_eq!(round(&mut world, report, Kind::DataDamaged), alert);
     }

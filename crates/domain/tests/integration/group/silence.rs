@@ -24,7 +24,8 @@ fn two_groups() -> TestCluster {
     world
 }
 
-/// Runs a detector for some rounds, in each of which the `beating` members send a heartbeat. Returns the silent ones.
+/// Runs the detector for some rounds. In each round, the `beating` members send a heartbeat.
+/// Returns the members in `vn` that are then recorded as silent.
 fn watch(
     world: &mut TestCluster,
     (detector, liveness): &mut (Detector, AgentLiveness),

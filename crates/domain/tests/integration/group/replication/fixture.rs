@@ -169,14 +169,14 @@ impl Scenario {
         self.must(Action::Switchover { target: name(target) })
     }
 
-    /// Replaces a member's report by one of the current epoch.
+    /// Replaces a member's report with a new one that has this role and the current epoch.
     pub fn report(&mut self, member: &str, role: Role) -> &mut Report {
         let report = self.seen.reports.entry(name(member)).or_default();
         *report = Report { epoch: self.replication.epoch, role, timeline: 1, ..Report::default() };
         report
     }
 
-    /// A primary that confirms the wanted quorum. The standbys that are not listed have stalled.
+    /// Makes `member` report as a primary that has applied the wanted quorum. Standbys not in `streaming` have stalled.
     pub fn primary(&mut self, member: &str, streaming: &str) -> &mut Scenario {
         let streaming = quorum(streaming).standbys;
         let status = |standby: &Name| StandbyStatus {

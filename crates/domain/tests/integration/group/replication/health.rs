@@ -6,7 +6,7 @@ use reeve_domain::group::replication::{Cause, Durability, Lsn, Report, Role};
 use super::fixture::{Scenario, quorum};
 use crate::fixture::name;
 
-/// A description, what happens, and the beginning of the planner's decision.
+/// A description, a change to the scenario, and a prefix of the planner's expected decision.
 type Case = (&'static str, fn(&mut Scenario) -> &mut Scenario, &'static str);
 
 fn check(start: fn() -> Scenario, cases: &[Case]) {

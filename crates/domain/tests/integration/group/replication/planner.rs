@@ -9,7 +9,7 @@ use reeve_domain::ids::{Epoch, Revision};
 use super::fixture::{Scenario, failover, quorum};
 use crate::fixture::name;
 
-/// A description, what happens, and the planner's decision.
+/// A description, a change to the scenario, and the planner's expected decision.
 pub(super) type Case = (&'static str, fn(&mut Scenario) -> &mut Scenario, &'static str);
 
 pub(super) fn check(start: fn() -> Scenario, cases: &[Case]) {
@@ -178,7 +178,7 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
     scenario.primary("b", "c").in_epoch("b", 4).commit();
     assert_eq!((&scenario.group.primary, scenario.group.epoch), (&name("b"), Epoch(5)));
     assert_eq!(scenario.replication.quorums, [Quorum::unknown(), quorum("a c")]);
-    // `a` may have diverged, so the quorum is not confirmed before it streams.
+    // The former primary `a` may have diverged, so the new quorum is confirmed only once `a` streams.
     scenario.primary("b", "c");
     let report = scenario.seen.reports.get_mut(&name("b")).unwrap();
     report.standbys.get_mut(&name("a")).unwrap().stalled_ms = 0;
@@ -282,7 +282,7 @@ impl Scenario {
         self
     }
 
-    /// How long the primary `a` has seen this standby stalled.
+    /// Makes the primary `a` report that this standby has been stalled for `millis`.
     fn stall(&mut self, member: &str, millis: u64) -> &mut Scenario {
         let primary = self.seen.reports.get_mut(&name("a")).unwrap();
         primary.standbys.get_mut(&name(member)).unwrap().stalled_ms = millis;
@@ -299,7 +299,7 @@ impl Scenario {
         self
     }
 
-    /// Neither the registry nor the standbys have received anything from the primary.
+    /// Sets how long neither the registry nor the standbys have received anything from the primary.
     fn all_silent_for(&mut self, millis: u64) -> &mut Scenario {
         self.seen.lease_age_ms = millis;
         for member in ["b", "c"] {

@@ -8,7 +8,7 @@ use super::fixture::{Scenario, failover};
 use super::planner::check;
 use crate::fixture::name;
 
-/// The strict group of `a`, `b` and `c`, with `r` in another region, as a restore leaves it.
+/// The group of [`Scenario::new`] just after a restore of the registry: its epoch has jumped and its quorum is unknown.
 fn restored() -> Scenario {
     let mut scenario = Scenario::new();
     scenario.group.epoch = Epoch(1_000);
@@ -23,7 +23,7 @@ fn electing() -> Scenario {
 }
 
 impl Scenario {
-    /// A quiet standby whose WAL is of this epoch.
+    /// Makes `member` report as a standby that receives nothing, and whose WAL ends at `lsn` in `wal_epoch`.
     fn holds(&mut self, member: &str, wal_epoch: u64, lsn: u64) -> &mut Scenario {
         self.quiet(member, lsn);
         self.seen.reports.get_mut(&name(member)).unwrap().position =
@@ -31,7 +31,7 @@ impl Scenario {
         self
     }
 
-    /// Every member but `b`, which took over from `a` in epoch 2.
+    /// Adds reports from every member except `b`. In this story, `b` replaced `a` as the primary in epoch 2.
     fn without_b(&mut self) -> &mut Scenario {
         self.holds("a", 1, 5).holds("c", 2, 8).holds("r", 2, 7)
     }

@@ -29,7 +29,8 @@ fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied 
     world.say_as(Actor::Pilot, confirm_admission(agent, revision))
 }
 
-/// Counts the tenants that watchers see as served, at a revision that replaces their cached one.
+/// Counts the events that tell watchers that a tenant is served. Only an event with the entry's own revision counts,
+/// because an older revision would not replace a watcher's cached resolution.
 fn announced(applied: &Applied) -> usize {
     let is_new =
         |event: &&Event| matches!(event, Event::Resolves(r) if r.serves() && r.modified == applied.revision);

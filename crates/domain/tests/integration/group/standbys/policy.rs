@@ -86,7 +86,7 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
 #[test]
 fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
-    // A Thursday, at midnight.
+    // The time is always `Stamp(0)`, which is a Thursday at 00:00.
     let next = |world: &TestCluster| {
         let step = updates::next(&world.state, &world.state.groups[&name("vn-1")], &healthy(), Stamp(0));
         match step {

@@ -6,7 +6,8 @@ use reeve_domain::{Command, Epoch};
 
 use crate::fixture::{TestCluster, name};
 
-/// For vn-2 and vn-3: `None` if its agent does not report, otherwise whether it streams.
+/// Returns the member to restart next, or an empty string. `standbys` describes vn-2 and vn-3: `None` if the agent
+/// does not report, otherwise whether the standby streams.
 fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
     let report = |role| Report { epoch: Epoch(1), role, ..Report::default() };
     let (mut primary, mut seen) = (report(Role::Primary), Observation::default());

@@ -40,7 +40,7 @@ fn a_failover_after_the_snapshot_is_recovered_from_records_without_a_conflict() 
     let single = world.state.clone();
     let mut world = world.with_standbys();
     let replicated = world.state.clone();
-    // The old primary was lost, with the records that it had then.
+    // The old primary is lost here, so its records are from before the failover.
     let mut held = records(&world.state, "vn-1");
     world.advance(elect());
     world.promote();

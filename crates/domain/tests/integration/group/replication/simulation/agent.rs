@@ -1,4 +1,4 @@
-//! A model of one host: its agent, its guard, and what they keep on disk.
+//! A model of one host: its agent, the guard that kills a primary whose lease has expired, and their files.
 //!
 //! The agent takes one small step at a time, so that a fault can come between any two.
 
@@ -20,7 +20,7 @@ const UNRESPONSIVE_MS: u64 = 5_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     IgnoresLease,
-    /// Its position leaves out WAL that it has flushed but not replayed.
+    /// The agent reports a WAL position that leaves out WAL that is flushed but not yet replayed.
     ReportsBeforeReplayEnds,
 }
 
@@ -28,15 +28,15 @@ pub enum Bug {
 pub struct Host {
     pub index: usize,
     pub bug: Option<Bug>,
-    /// Its own clock, in milliseconds.
+    /// This host's clock, in milliseconds.
     pub now: u64,
     pub postgres: Postgres,
     pub saved: Saved,
     pub agent: Agent,
-    /// The end of the later of the two leases.
+    /// When the primary's lease expires. Both the registry's answers and the standbys' acknowledgements extend it.
     pub deadline: u64,
     pub is_guard_armed: bool,
-    /// Whether its last step trusted a timeline number that has a different history on the leader.
+    /// Whether the agent's last step missed a divergence, because its WAL and the leader's share a timeline number.
     pub is_misled: bool,
 }
 
@@ -56,7 +56,7 @@ pub struct Agent {
     topology: Option<Topology>,
     call: Option<Call>,
     next_call: u64,
-    /// The length of a standby's WAL, and when the agent first saw it.
+    /// On a standby: the length of its WAL, and when the agent first saw that length.
     received: Option<(usize, u64)>,
     /// A clone or rewind that is under way, and when it ends.
     copy: Option<(Role, u64)>,
@@ -78,7 +78,7 @@ struct Supervision {
     heartbeats: Vec<(u64, usize)>,
     /// When each standby last had all heartbeats.
     current_at: [Option<u64>; HOSTS],
-    /// The WAL that the quorum must flush before it is confirmed.
+    /// The WAL length that a new quorum must flush before the agent reports that quorum as confirmed.
     marker: Option<usize>,
     confirmed: Option<Revision>,
 }
@@ -88,7 +88,7 @@ impl Host {
         self.agent.topology.as_ref()?.leader
     }
 
-    /// The guard acts at the last moment that the protocol allows.
+    /// Kills a primary whose lease has expired. The guard does so at the last moment that the protocol allows.
     pub fn run_guard(&mut self) {
         let is_expired = self.is_guard_armed && self.now >= self.deadline;
         if is_expired && self.bug != Some(Bug::IgnoresLease) && self.postgres.primary().is_some() {
@@ -186,7 +186,8 @@ impl Host {
         standbys.map(|at| (member_name(*at), status(*at))).collect()
     }
 
-    /// One step towards the topology. `source` is the leader's WAL, if it runs as a primary and can be reached.
+    /// Takes one step towards the topology that the registry last sent.
+    /// `source` is the leader's WAL, if the leader runs as a primary and can be reached.
     pub fn step(&mut self, is_frozen: bool, source: Option<&[Record]>, random: &mut Random) {
         self.is_misled = false;
         if is_frozen {
@@ -230,7 +231,7 @@ impl Host {
         }
     }
 
-    /// Sends heartbeats through the WAL, and extends the lease by those that the quorum has flushed.
+    /// Writes heartbeats to the WAL. Each heartbeat that the quorum has flushed extends the lease.
     fn keep_lease(&mut self, random: &mut Random) {
         let (now, tracked) = (self.now, &mut self.agent.primary);
         let is_due = (tracked.heartbeats.last()).is_none_or(|(began, _)| now >= began + RENEW_EVERY_MS);

@@ -36,7 +36,8 @@ impl Commit {
 }
 
 impl World {
-    /// At most one member accepts writes. A second may, if its guard is late and no quorum streams from it.
+    /// Checks that at most one member accepts writes. A primary whose guard is late does not count if no quorum
+    /// streams from it, because it cannot commit.
     pub fn check_one_writer(&self) -> Result<(), Violation> {
         let mut writers = (0..HOSTS).filter(|index| {
             self.hosts[*index].postgres.primary().is_some_and(|primary| {
@@ -64,8 +65,8 @@ impl World {
         }
     }
 
-    /// A forced failover may lose any commit, and cannot stop a primary that it cannot reach. Under asynchronous
-    /// durability a failover may lose commits that waited for no standby.
+    /// Exempts from the checks what an operator has accepted. A forced failover may lose any commit, and cannot stop an
+    /// unreachable primary. Under asynchronous durability, a failover may lose commits that waited for no standby.
     pub fn excuse_accepted_loss(&mut self, transition: &Transition) {
         let (replication, old) = (&self.registry.replication, &self.registry.group.primary);
         let (Transition::Promote { candidate, .. }, Phase::Promoting { election, .. }) =

@@ -18,7 +18,7 @@ pub struct Faults {
     /// The host is powered off or frozen. For the registry, this means that it has no quorum.
     pub host_stopped_until: [u64; HOSTS + 1],
     pub agent_down_until: [u64; HOSTS],
-    /// After a thaw, PostgreSQL may run before the guard does.
+    /// Until then the guard does not run. After a host thaws, PostgreSQL may run before its guard does.
     pub guard_late_until: [u64; HOSTS],
     /// Network cuts, indexed by sender and then by receiver.
     pub cut_until: [[u64; HOSTS + 1]; HOSTS + 1],
@@ -37,7 +37,7 @@ impl Faults {
 }
 
 impl World {
-    /// Faults are more likely during a change, and on the leader.
+    /// May inject one fault. Faults are more likely while the primary or the quorum changes, and tend to hit the leader.
     pub fn inject_fault(&mut self) {
         self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;
@@ -99,7 +99,8 @@ impl World {
             }
             4 => {
                 faults.host_stopped_until[victim] = until;
-                // Without synchronous standbys, a guard that is late is outside the guarantee.
+                // Delay the guard only if commits wait for standbys. Otherwise Reeve does not promise a single writer
+                // while the guard is late.
                 let quorums = host.postgres.primary().into_iter().flat_map(|primary| &primary.quorums);
                 if quorums.chain([&host.saved.quorum]).all(|quorum| quorum.synchronous) {
                     faults.guard_late_until[victim] = until + 500;
@@ -207,7 +208,8 @@ impl World {
         self.command(Action::Resume);
     }
 
-    /// An operator is needed only if the old primary has lost its data and the standbys may lack commits.
+    /// Forces a failover, as an operator would, if the old primary has lost its data and the standbys may lack commits.
+    /// No other outage may need an operator. Returns whether it forced one.
     pub fn force_failover_after_data_loss(&mut self) -> bool {
         let has_data = |index: &usize| self.hosts[*index].postgres.is_consistent();
         let is_unsafe = matches!(

@@ -47,9 +47,10 @@ pub enum Process {
 #[derive(Debug, Default)]
 pub struct Primary {
     pub admits_tenants: bool,
-    /// It has written its shutdown checkpoint, and only sends WAL.
+    /// The primary has written its shutdown checkpoint, and now only sends WAL.
     pub is_stopping: bool,
-    /// Processes reload one by one, so several quorums may release commits for a while. The newest is last.
+    /// The quorums in effect, newest last. Processes reload the configuration one by one, so for a while any of
+    /// several quorums can release a commit.
     pub quorums: Vec<Quorum>,
     /// `pg_stat_replication`: how many records each connected standby has flushed.
     pub flushed: [Option<usize>; HOSTS],

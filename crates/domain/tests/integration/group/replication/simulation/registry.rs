@@ -34,7 +34,7 @@ pub struct Topology {
 }
 
 pub struct Registry {
-    /// Its own clock, in milliseconds.
+    /// The registry's clock, in milliseconds.
     pub now: u64,
     pub group: Group,
     pub replication: Replication,

@@ -9,7 +9,7 @@ mod fixture;
 mod full_log;
 mod gold;
 
-// One module for each subject, and the stored formats of all.
+// One module for each subject. `compatibility` tests the stored formats of all subjects.
 mod access;
 mod audit;
 mod backup;

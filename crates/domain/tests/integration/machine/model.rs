@@ -73,7 +73,7 @@ enum TenantPhase {
     Stuck(Box<TenantPhase>),
     /// Being scanned. Holds the tenant's underlying phase, and the number of checks done out of two.
     Scanned(Box<TenantPhase>, u32),
-    /// An allowlist change is being applied or undone. Holds the tenant's underlying phase.
+    /// An allowlist change is in progress. Holds the tenant's underlying phase, and whether the change is being undone.
     Allowed(Box<TenantPhase>, bool),
     /// The password is being rotated. Holds the tenant's underlying phase.
     Rotated(Box<TenantPhase>, Rotation),

@@ -49,7 +49,7 @@ impl Leader {
             census: &TenantCounts::of(&world.state),
         };
         let mut evaluation = evaluate(&world.state, seen, self.terms, Stamp(world.now));
-        // These clusters have no store; `backups` tests that alert.
+        // These clusters have no backup store, so ignore that alert. The module `backup` tests it.
         evaluation.wrong.retain(|_, alert| alert.kind != Kind::BackupStoreMissing);
         evaluation
     }
@@ -320,7 +320,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     leader.hears(&world);
     leader.terms = AgeLimits { credential_ms: 200_000 };
     assert_eq!(kinds(&world, &leader), []);
-    // The credentials are just over 110 s old. One is overdue once its age exceeds the schedule by a tenth.
+    // The credentials are just over 110 s old. A credential is overdue at 110 % of the rotation interval.
     leader.terms = AgeLimits { credential_ms: 101_000 };
     assert_eq!(kinds(&world, &leader), []);
     leader.terms = AgeLimits { credential_ms: 99_000 };

@@ -15,7 +15,8 @@ use crate::backup::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, ten
 use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
 
-/// vn-1 has bach-mai (2), cho-ray (1) and a WAL archive up to now, and is fenced. vn-2 is empty.
+/// A cluster whose group vn-1 is lost and fenced. vn-1 has the tenants cho-ray (1) and bach-mai (2), and a WAL archive
+/// up to now. vn-2 is empty.
 fn lost() -> TestCluster {
     let mut world = archiving();
     world.back_up(1);
@@ -73,7 +74,7 @@ pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     running.filter_map(|entry| entry.operation.clone()).collect()
 }
 
-/// Lets every step succeed, and returns "slug method outcome" of each tenant.
+/// Lets every step succeed. Returns a line for each tenant, with its slug, its method and its outcome.
 fn finish(world: &mut TestCluster) -> Vec<String> {
     while let Some(operation) = advance(world).pop() {
         world.finish(&operation);
@@ -279,7 +280,7 @@ fn a_time_must_be_in_the_archive_and_after_the_tenant_arrived() {
         let newest = std::mem::replace(&mut world.state, older);
         let late = recovery(method, Some(end + HOUR));
         assert_refused(start(&mut world, late.clone(), &[]), "not in the WAL archive");
-        // Since release 0.3 this is accepted, because the archive may have grown after its last report.
+        // Since release 0.3, a time after the archive's last report is accepted, because the archive may have grown.
         world.state = newest.clone();
         start(&mut world, late, &[]).unwrap();
         world.state = newest;

@@ -28,7 +28,7 @@ fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refus
     })
 }
 
-/// The groups whose members have HBA rules for the tenant. Also checks their cached versions.
+/// Returns the groups that have HBA rules for tenant 1. Also checks that `cache` has each group's admission version.
 fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
     let state = &world.state;
     let mut found = Vec::new();

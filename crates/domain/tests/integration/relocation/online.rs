@@ -157,7 +157,7 @@ fn report_facts(world: &mut TestCluster, agent: &str, change: impl FnOnce(&mut F
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
-/// Both agents send heartbeats, and list the open attempt.
+/// Returns heartbeats of both agents, in which the agent of the open step reports that it is working on that step.
 fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) -> AgentLiveness {
     let report = world.report_of(id, Outcome::Done).unwrap();
     let mut liveness = world.liveness_of(&["vn-1", "vn-2"]);
@@ -487,7 +487,7 @@ fn undo_frees_the_source_before_it_needs_the_target() {
         assert_eq!((open.goal, direction, &open.addressee), (goal, Direction::Undo, &source));
         step(&mut world, &id, Outcome::Done);
     }
-    // The target stays down.
+    // The rollback now waits for the target. Even if the target stays down for days, backups go on at the source.
     world.now += 2 * DAY;
     assert_eq!(due_for_tenant(&world), [(Kind::Backup, "vn-1".to_owned())]);
     assert_eq!(world.finish(&id), Status::Undone);

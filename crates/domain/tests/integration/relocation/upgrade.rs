@@ -54,7 +54,7 @@ fn report(world: &mut TestCluster, agent: &str, version: &str, software: Option<
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
-/// vn-1 runs PostgreSQL 15 with bach-mai (2) and cho-ray (1), and vn-2 runs 18. The region archives WAL.
+/// A region that archives WAL. vn-1 runs PostgreSQL 15 and has the tenants cho-ray (1) and bach-mai (2). vn-2 runs 18.
 fn two_versions() -> TestCluster {
     let mut world = archiving();
     report(&mut world, "vn-1", "15.18", Some(installed()));

@@ -39,7 +39,9 @@ fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String,
 
 #[test]
 fn pushing_again_appends_new_versions_and_refuses_conflicts() {
-    // Flags: `any-order`, `replace`, `layout`; a tenant that is `onboarding` or has `applied-2`.
+    // Columns: the pushed versions, flags, and the channel's versions afterwards or the refusal.
+    // `any-order`, `replace` and `layout` change the push. `onboarding` adds a tenant that is still being created,
+    // and `applied-2` adds a tenant at version 2.
     let cases: [(&str, &str, Result<&str, &str>); 19] = [
         ("a c e", "", Ok("a c e")),
         ("a~ c~ e~", "", Ok("a c e")),
@@ -176,7 +178,7 @@ fn storage_is_limited_and_expired_chunks_make_room() {
         let refused = world.say(Command::UploadSchemaChunks(Upload { chunks })).outcome;
         assert!(refused.unwrap_err().to_string().starts_with("chunks[0]: "));
     }
-    // One shared allocation fills the store.
+    // Fill the store with clones of one chunk. They share their bytes, so the test needs little memory.
     let filler = schema::StoredChunk {
         chunk: Chunk::new(vec![7; CHUNK_BYTES_MAX]),
         unused_since: Some(world.state.clock),

@@ -144,7 +144,7 @@ pub fn seen(phase: Phase) -> Observed {
     }
 }
 
-/// The phase and detail of a tenant's stream, and whether its agent gets it.
+/// Returns the phase and detail shown for a tenant's stream, and whether the stream is sent to its agent.
 pub fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase, String, bool) {
     let views = status::views(&world.state, None);
     let view = views.iter().find(|view| view.tenant.id == tenant(number)).unwrap();
@@ -179,7 +179,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     all
 }
 
-/// The part of the full log in which streams are created, reported, refused and changed.
+/// Adds commands that create, report on, refuse and change streams to the sample log of all commands.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     world.say(allow_loopback(true));
@@ -269,7 +269,7 @@ fn a_sink_is_remembered_after_its_stream_and_its_tenant_are_gone() {
         family(world, 1).sinks.into_iter().map(|(_, sink)| sink.url).collect()
     };
     assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
-    // Release 0.2 stored no former sinks. The audit log then reveals only that of the tenant's own stream.
+    // Release 0.2 stored no former sinks. Without them, the audit log reveals only the sink of the tenant's own stream.
     world.state.former_sinks.clear();
     assert_eq!(urls(&world), ["http://localhost:10"]);
 }

@@ -47,7 +47,7 @@ fn edit(world: &TestCluster, change: impl FnOnce(&mut Spec)) -> Command {
     Command::Cdc(Order::Edit(Box::new(Edit { spec, base })))
 }
 
-/// Returns the edit's number.
+/// Proposes an edit of the stream, and returns the edit's number.
 #[track_caller]
 fn propose(world: &mut TestCluster, change: impl FnOnce(&mut Spec)) -> u64 {
     let command = edit(world, change);
@@ -80,7 +80,7 @@ fn check(world: &mut TestCluster, stream: &StreamId, proposal: u64, error: &str)
     })
 }
 
-/// The tables of each earlier rule set that a tenant's agent gets.
+/// Returns the tables of each earlier rule set that is still sent to this tenant's agent.
 fn earlier(world: &TestCluster, number: u64) -> Vec<String> {
     let stream = streams_of(world, number).remove(0);
     edits(world).earlier_of(&stream).map(|old| old.tables.join(" ")).collect()
@@ -169,7 +169,7 @@ fn a_channels_edit_needs_every_tenant_and_keeps_earlier_rules_once() {
     assert_eq!(earlier(&world, 2), ["", "public.a"]);
     assert_eq!(edits(&world).earlier.len(), 2);
 
-    // The edit waits for a tenant that is then deleted.
+    // The edit waits for tenant 3's check. Once that tenant is deleted, the edit takes effect without it.
     let number = propose(&mut world, table("c"));
     check(&mut world, &members[0], number, "");
     check(&mut world, &members[1], number, "");
@@ -232,7 +232,7 @@ fn an_edit_is_checked_like_a_creation_and_needs_new_agents() {
     let of_another = edit(&world, |spec| spec.source = cdc::Source::Tenant(tenant(2)));
     assert_refused(world.say(of_another).outcome, "no stream");
 
-    // No agent gets a stopped stream, so none can check its edit.
+    // A stopped stream is sent to no agent, so no agent could check an edit. The edit takes effect at once.
     let replaced = propose(&mut world, table("a"));
     done(&mut world, allow_loopback(false));
     let number = propose(&mut world, table("b"));

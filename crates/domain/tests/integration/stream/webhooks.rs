@@ -308,7 +308,7 @@ fn reported_failures_raise_the_alert_and_a_replay_outdates_a_report() {
     assert_eq!(hook(&world).progress.pending(&world.state.webhooks.log, |_| true), 2);
 }
 
-/// A log with one event for each letter, which is its subject.
+/// A log with one event for each letter of `subjects`. The letter is the event's subject.
 fn log_of(subjects: &str) -> EventLog {
     let mut log = EventLog::default();
     extend(&mut log, subjects);

@@ -153,7 +153,7 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
-    // The same holds if the leader knows the tenant, and the node that forwarded the report did not yet.
+    // Nor is there a finding if the node that forwarded the report did not know the tenant yet, but the leader does.
     let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
     assert!(say(&mut world, "vn-1", order).record.is_none());
     // A wrong owner is a finding even if the tenant is known.
@@ -175,7 +175,7 @@ fn a_truncated_report_keeps_only_that_tenants_findings_of_that_rule_open() {
     };
     assert_eq!((open(&world, 1), open(&world, 2)), (3, 2));
 
-    // Tenant 1's list is truncated, so its unlisted findings stay open. Tenant 2's are repaired, and close.
+    // Tenant 1's list is truncated, so its unlisted findings stay open. Tenant 2's findings are gone, so they close.
     world.find("vn-1", vec![setting(1, 3), more(1)]).unwrap();
     assert_eq!((open(&world, 1), open(&world, 2)), (4, 0));
     let other_rule = found(Rule::Grant, Some(1), "x");

@@ -199,7 +199,7 @@ fn a_leak_makes_a_running_rotation_skip_its_grace_period() {
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
 
-    // A leak before publication also removes the wait for clients.
+    // If the leak is reported before the new password is published, the rotation does not wait for clients either.
     read(&mut world, EHR, "p1");
     rotate(&mut world, 5, false);
     assert!(!orders_for(&world.state, &name("vn-1"))[0].leaked);

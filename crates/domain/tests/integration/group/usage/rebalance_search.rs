@@ -27,7 +27,7 @@ fn tenant(group: usize, regions: &[Name], gib: u64, load_ms: u64) -> Tenant<'_> 
     Tenant { group, regions, usage, is_preferred: false }
 }
 
-/// Groups are separated by `|`. A tenant is its GiB, or `GiB/load`.
+/// Parses a fleet such as `10 5/2000 | 20`. `|` separates groups, and each word is a tenant: `GiB` or `GiB/load`.
 fn tenants<'a>(fleet: &str, regions: &'a [Name]) -> Vec<Tenant<'a>> {
     let mut all = Vec::new();
     for (group, words) in fleet.split('|').enumerate() {
@@ -39,7 +39,7 @@ fn tenants<'a>(fleet: &str, regions: &'a [Name]) -> Vec<Tenant<'a>> {
     all
 }
 
-/// Each move as `GiB>target`.
+/// Plans a rebalance of `fleet`, and writes each move as `GiB>index of the target group`.
 fn moves(fleet: &str, change: fn(&mut [Group<'_>])) -> String {
     let regions = [name("vn")];
     let mut groups = vec![group(&regions[0]); fleet.split('|').count()];
@@ -103,7 +103,8 @@ fn a_plan_says_that_it_was_cut_short() {
     }
 }
 
-/// Each check reads much of State, so checks dominate a plan's cost. Checking every pair would take a million.
+/// The callback that checks a move reads much of State, so its calls dominate the cost of a plan.
+/// Checking every pair of tenant and group would take a million calls.
 #[test]
 fn ten_thousand_tenants_need_few_checks() {
     let regions = [name("vn")];
@@ -116,7 +117,7 @@ fn ten_thousand_tenants_need_few_checks() {
         Ok(())
     });
     assert_eq!((found.is_limited, &found.uneven), (false, &Vec::new()));
-    // An even share for the five empty groups would take 500 average tenants, so the plan must pick large ones.
+    // Filling the five empty groups with average tenants would take 500 moves, so the plan must pick large tenants.
     assert!(found.moves.len() < 400, "{} moves", found.moves.len());
     assert!(checks < 50_000, "{checks} checks");
 }
@@ -154,7 +155,8 @@ proptest! {
             prop_assert!(arriving().count() <= room_databases);
             prop_assert!(arriving().map(|other| tenants[other.tenant].usage.bytes).sum::<u64>() <= room_bytes);
         }
-        // Finished moves make room on their sources, which a second plan may use.
+        // Expect an empty second plan only if room is unlimited. Otherwise the first plan's moves free up room
+        // that a second plan may use.
         if room.is_none() {
             prop_assert_eq!(search(&groups, &after(&tenants, &found), NO_LIMIT, &mut check).moves, vec![]);
         }

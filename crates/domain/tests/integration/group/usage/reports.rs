@@ -73,7 +73,7 @@ fn the_forecast_follows_the_last_hour() {
     assert_eq!(forecast(1_000, enlarged), Some(9_000));
 }
 
-/// Records what the leader would, and returns why vn-1 gets no tenant.
+/// Commits the shortages that the leader would derive from `reports`. Returns why vn-1 gets no new tenant, or "".
 fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
     for report in shortage::plan(&world.state, reports, NOW) {
         world.say(Command::Usage(Order::ReportShortage(report))).outcome.unwrap();
@@ -106,7 +106,7 @@ fn placement_skips_a_group_while_it_is_short_of_capacity() {
     }
     assert!(world.create(7, "hue", "vn", None).outcome.is_err());
 
-    // The group with fewer tenants is the one that is short of capacity.
+    // Placement prefers the group with fewer tenants, but not if that group is short of disk space.
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     let mut both = reports(|_| {});

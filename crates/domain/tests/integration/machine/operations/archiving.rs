@@ -22,11 +22,11 @@ fn finish(world: &mut TestCluster, serial: u64) -> Applied {
     std::iter::from_fn(|| world.report(&id, Outcome::Done)).last().unwrap()
 }
 
-/// Every release has behaved this way, and nodes of two releases must archive the same events.
+/// This is a quirk, but it must stay: every release behaves this way, and nodes of two releases must agree on events.
 #[test]
 fn an_operation_archived_by_the_change_that_ends_it_has_no_event() {
     let mut world = TestCluster::hospital();
-    // Log time stands still from here on, so the lowest id is the oldest.
+    // All later operations end at the same log time, so among them the one with the lowest id is archived first.
     world.now += 1;
     for serial in (1_000..).take(ENDED_MAX) {
         scan(&mut world, serial);

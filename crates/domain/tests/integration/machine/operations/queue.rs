@@ -114,7 +114,7 @@ fn a_later_operation_does_not_overtake_one_that_waits_for_its_server() {
     served(&mut world, 2, "vn");
     world.limit(1, 64);
     scan(&mut world, 10, 2, SchedulingOptions::default());
-    // This scan holds its tenant, and waits for the server.
+    // This scan has locked its tenant, and waits until the server is below its limit.
     scan(&mut world, 11, 1, SchedulingOptions::default()).outcome.unwrap();
     let refused = scan(&mut world, 12, 1, SchedulingOptions::default()).outcome;
     assert!(
@@ -242,7 +242,8 @@ fn a_rotation_for_a_leak_starts_first_and_a_cancelled_rotation_drops_its_passwor
     assert!(world.state.operations[&world.operation(14)].wanted.is_some());
     world.cancel(&world.operation(14)).outcome.unwrap();
     assert_eq!(world.state.operations[&world.operation(14)].wanted, None);
-    // A rotation cannot queue behind an unpublished one, because both passwords would have the same version.
+    // A rotation cannot queue behind one that has not published its password yet, because both passwords would
+    // have the same version.
     let refused = rotate(&mut world, 15, 3, false, QUEUE).outcome;
     assert!(matches!(refused, Err(Refusal::OperationInProgress { .. })), "{refused:?}");
     world.report(&world.operation(13), Outcome::Done);
@@ -288,7 +289,7 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     world.cancel(&world.operation(12)).outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Undone, "suspended"));
 
-    // Cancelling a deletion that is queued behind another operation leaves that operation holding the tenant.
+    // Cancelling a deletion that is queued behind another operation does not release that operation's tenant lock.
     let tenant = TenantId::from_random(1);
     let order = |serial| reeve_domain::tenant::Delete {
         tenant: TenantId::from_random(1),
@@ -322,7 +323,7 @@ fn operations_with_the_same_timestamp_start_in_log_order() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     scan(&mut world, 50, 1, SchedulingOptions::default());
-    // Ids are random, and log time may stand still.
+    // Queue these out of id order and without advancing the clock, so that only the log gives their order.
     for serial in [42, 41, 43] {
         let order = Scan {
             tenant: TenantId::from_random(1),

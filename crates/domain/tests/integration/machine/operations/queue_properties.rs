@@ -106,7 +106,7 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
         if tenant.operation.as_ref() == Some(&operation.id) {
             let limits = state.cluster.operation_limits();
             let here = servers.get(tenant.placement.group.as_str()).copied().unwrap_or_default();
-            // Each region has one server here.
+            // Each region has one server here, so the lower of the two limits applies.
             assert!(here >= limits.per_server.min(limits.per_region), "{} could start", operation.id);
         }
     }
@@ -126,7 +126,7 @@ proptest! {
             play(&mut world, act, serial);
             let now = check(&world);
             let most = world.state.cluster.operation_limits();
-            // Cancelling a stuck operation makes it run again, even beyond the limit.
+            // Cancelling a stuck operation restarts it as a rollback, even if that exceeds the limit.
             let again = u32::from(matches!(act, QueueAction::Cancel { .. }));
             let most = most.per_server.min(most.per_region) + again;
             for (server, count) in &now {
@@ -142,7 +142,7 @@ proptest! {
             check(&world);
         }
         let left: Vec<_> = world.state.open_operations().map(|o| (o.id.clone(), o.status)).collect();
-        // A stuck operation also holds up its tenant's queued operations.
+        // Operations may be left only if one is stuck, which also holds up its tenant's queued operations.
         let stuck = world.state.open_operations().any(|o| o.status == Status::Stuck);
         prop_assert!(left.is_empty() || stuck, "{left:?}");
     }

@@ -43,7 +43,7 @@ fn empty() -> TestCluster {
     world
 }
 
-/// Six versions, and three tenants in `vn` at the sixth.
+/// A cluster whose channel has six versions, with three tenants in `vn` at version 6.
 fn with_tenants() -> TestCluster {
     let mut world = empty();
     for serial in 1..=6 {

@@ -114,7 +114,7 @@ fn a_repair_changes_a_text_and_keeps_its_number() {
     assert!(push(&mut world, repair("a b3 c d e f g2", "b g")).unwrap());
     assert_eq!(contents(&world), "a b3 c d e f g2");
 
-    // No tenant has g, so it can be replaced. Its earlier text is then no longer accepted.
+    // No tenant has applied g, so it can be replaced. Unlike a repair, that drops g's earlier checksums.
     let replace = Push { replace: true, ..push_of("a b3 c d e f g3") };
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
@@ -144,7 +144,7 @@ fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
         |world: &TestCluster| Some(channel(world, "ehr").baseline.clone()?.migration.file.checksum);
     assert_eq!(baseline(&world).unwrap(), "z2");
 
-    // A second squash takes the name of the first version.
+    // A second squash may give its baseline the name of the first version, a.
     push(&mut world, squash("a2", "a b c d e f g h i", "")).unwrap();
     assert!(!push(&mut world, push_of("a2")).unwrap());
     assert!(!push(&mut world, push_of("a b c d e f g h i")).unwrap());

@@ -106,7 +106,7 @@ fn a_selection_takes_its_own_tenants_and_those_that_come_later() {
     let mut world = cluster();
     let selection = Selection { regions: vec![name("vn")], labels: [("tier".into(), "free".into())].into() };
     start(&mut world, Start { selection, ..one_wave() });
-    // The simulated agent reports version 6, as after a restore from an older backup.
+    // These tenants start one version behind, as if restored from an older backup. Only tenant 7 is selected.
     onboard(&mut world, 7, "vn");
     onboard(&mut world, 8, "vn");
     run_to_end(&mut world);

@@ -37,7 +37,7 @@ impl Faults {
 }
 
 impl World {
-    /// May inject one fault. Faults are more likely while the primary or the quorum changes, and tend to hit the leader.
+    /// May inject one fault. Faults are likelier while the primary or the quorum changes, and tend to hit the leader.
     pub fn inject_fault(&mut self) {
         self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;

@@ -55,8 +55,8 @@ impl DesiredLogins {
         disk::lock(&self.wanted).clone()
     }
 
-    /// If the agent's folder has no logins file, adopts the existing logins of tenants that have HBA rules. The folder
-    /// is then from an earlier version, or was lost.
+    /// Adopts the existing logins of tenants that have HBA rules, if `logins.json` is missing. The file is missing if
+    /// it was lost, or if an earlier release wrote the agent's folder.
     pub(crate) async fn adopt(&self, server: &Server, hba: &HbaRules) -> Result<(), Error> {
         if self.path.exists() {
             return Ok(());
@@ -74,8 +74,8 @@ impl DesiredLogins {
         Ok(self.keep(taken)?)
     }
 
-    /// Replaces the saved logins with the catalog's, even for tenants without HBA rules. Call after a promotion,
-    /// because the former primary's agent set them.
+    /// Replaces the saved logins with the catalog's, even for tenants without HBA rules. Call it after a promotion:
+    /// until then, the former primary's agent changed the logins, so the saved ones are out of date.
     pub async fn take_from_catalog(&self, server: &Server) -> Result<(), Error> {
         let there: Vec<(String, String, String)> =
             sqlx::query_as(server.fill(CAN_LOG_IN)).fetch_all(server).await?;

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition.
-    /// The first holds `sysfs` itself.
+    /// The first device is the one on which the folder `sysfs` appears to be stored.
     fn write_tree(sysfs: &Path, devices: &str) {
         let path = |name: &str| match ["sd", "nvme"].iter().any(|disk| name.starts_with(disk)) {
             true => sysfs.join("devices/pci0/block").join(name),

@@ -26,7 +26,8 @@ use crate::tasks::Tasks;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The poll interval after an offender was seen. It is short, because the offender can reconnect at once.
 const OFFENDER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The query also runs when no session waits, so that its session has cached the catalogs before they are locked.
+/// The query also runs this often while no session waits. That way the reserved session has cached the catalogs that
+/// it needs before a tenant locks them.
 const QUERY_EVERY: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
@@ -158,9 +159,11 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
     }
 }
 
-/// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why. It prefers
-/// sessions with an unusual command, then waiting ones, then slow ones, and takes only those whose title has not
-/// changed since the last poll. If that does not help, a later poll takes the next group.
+/// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why.
+///
+/// Sessions are ranked: those with an unusual command first, and among equals those that wait for a lock. Of the top
+/// rank, it returns the sessions whose title has not changed since the last poll. If terminating them does not help, a
+/// later poll reaches the next rank.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());

@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::handle::Host;
 
-/// `$2`: the database, or NULL for all. A standby's copies are left to the slot sync worker.
-/// PostgreSQL 17 added `synced`.
+/// Builds a query over the stream slots of the database `$2`, or of all databases if `$2` is NULL. It skips a
+/// standby's synced copies, which the slot sync worker manages. `to_jsonb` is needed because PostgreSQL 17 added the
+/// column `synced`.
 macro_rules! of_slots {
     ($select:literal, $condition:literal) => {
         concat!(
@@ -25,7 +26,8 @@ const END_SENDERS: &str =
     of_slots!("SELECT pg_terminate_backend(active_pid, 5000)", "active_pid IS NOT NULL");
 /// Skips temporary slots, which are dropped when their WAL sender exits.
 const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
-/// A standby drops its temporary copy of a dropped slot within about two seconds; see `replication/slot_sync.rs`.
+/// A standby drops its temporary copy of a dropped slot within about two seconds; see
+/// `replication/standby/slot_sync.rs`.
 const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
 
 /// Drops the stream slots of one database, or of all. Their streams continue with a gap event and a new snapshot.
@@ -55,8 +57,11 @@ fn note_dropped_slot(host: &Host) {
     *host.streams().slot_dropped_at.lock() = Some(Instant::now());
 }
 
-/// Call before dropping a database that may have had a slot. A standby that replays the drop while it has a temporary
-/// copy of that slot exits, and the agent has to start it again. The primary cannot see such copies.
+/// Waits until the standbys have had time to drop their temporary copies of a dropped slot. The primary cannot see
+/// those copies, so this waits a fixed time.
+///
+/// Call before dropping a database that may have had a slot. A standby exits if it replays `DROP DATABASE` while it
+/// has such a copy.
 pub async fn let_standbys_drop_copies(host: &Host) {
     let dropped_at = *host.streams().slot_dropped_at.lock();
     if let Some(at) = dropped_at

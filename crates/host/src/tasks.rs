@@ -31,7 +31,7 @@ impl Tasks {
         self.spawn_on(name, task, &Handle::current());
     }
 
-    /// The same, on another runtime.
+    /// Like [`Tasks::spawn`], but on another runtime.
     pub fn spawn_on(
         &self,
         name: &'static str,

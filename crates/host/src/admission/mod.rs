@@ -73,17 +73,17 @@ impl Admission {
         self.offered.send_replace(Offer { version, awaited_revision });
     }
 
-    /// The last awaited revision that is confirmed: PostgreSQL enforced its admission list as the primary.
+    /// The last `awaited_revision` whose admission list PostgreSQL has enforced as the primary.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
 
-    /// Whether this version, or one fetched after it was offered, has been applied.
+    /// Whether the applied list has this version, or was fetched after this version was offered.
     pub fn is_current(&self, version: u64) -> bool {
         self.applied.borrow().is_some_and(|applied| applied.covers(version))
     }
 
-    /// Returns once [`Admission::is_current`] holds, which needs the registry.
+    /// Waits until [`Admission::is_current`] is true. That can happen only while the registry is reachable.
     pub async fn wait_for(&self, version: u64) {
         let mut applied = self.applied.clone();
         while !self.is_current(version) {
@@ -129,8 +129,8 @@ async fn follow(
     }
 }
 
-/// Whether the primary uses the written rules.
-/// A new connection proves it: the postmaster handles a pending reload first.
+/// Whether this instance is the primary and uses the written HBA rules.
+/// A new connection proves that it does, because the postmaster handles a pending reload before it accepts one.
 async fn is_enforced(host: &Host) -> bool {
     if host.mode() != Mode::Primary || host.hba().retry_writes().is_err() {
         return false;
@@ -151,7 +151,9 @@ async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
     Ok(list.version)
 }
 
-/// Sweeps after every change, and periodically: a client may finish logging in long after the rules were checked, and a
+/// Ends sessions that are no longer admitted, after every change of the list and also periodically.
+///
+/// A change alone is not enough. A client may finish logging in long after PostgreSQL checked the HBA rules, and a
 /// standby learns of a changed password only from the WAL.
 async fn sweep(host: Host, mut applied: watch::Receiver<Option<Applied>>) {
     let mut sweeper = SessionSweeper::default();

@@ -16,7 +16,8 @@ use crate::handle::Host;
 use crate::hba::access::Blocked;
 use crate::mode::Mode;
 
-/// Network sessions of tenants' logins and of dropped roles, except the agent's probes. `$1`: the probes' name.
+/// Network sessions of tenants' logins and of dropped roles, except the agent's probes.
+/// `$1` is the probes' `application_name`.
 const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), \
         CASE WHEN r.rolcanlogin AND a.datname = left(r.rolname, 14) THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \
     FROM pg_stat_activity a LEFT JOIN pg_authid r ON r.oid = a.usesysid LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \

@@ -106,7 +106,7 @@ impl Saved {
             problems: BTreeMap::new(),
             was_lost: sequence > 0 || folder.join(STATE_FILE).exists(),
         };
-        // A full disk must not keep PostgreSQL from starting. The first round reports it.
+        // A full disk must not keep PostgreSQL from starting. The collector's first round reports the problem.
         if let Err(error) = saved.write(folder) {
             warn!(%error, "the position in PostgreSQL's log could not be saved");
         }

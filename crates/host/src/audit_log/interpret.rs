@@ -65,7 +65,7 @@ struct Session {
     /// The session is from the agent's pool, so each script that it runs names its own operation.
     is_pooled: bool,
     operation: String,
-    /// Hashes of the last logged statements, without their literals. pgaudit logs them again.
+    /// Hashes of the statements that PostgreSQL logged last, without literals. They identify pgaudit's duplicates.
     #[serde(default)]
     logged: HashSet<u64>,
     /// Hashes of the full texts that were logged. They are not saved, because a text may hold a password.
@@ -459,7 +459,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
     }
     let is_tenants = tenant_of(&base.role).is_some();
     let mut words = statements.iter().flat_map(|one| &one.words);
-    // An agent's script concerns at most one tenant. Its DO blocks do not name that tenant, so find it elsewhere in it.
+    // An agent's script concerns at most one tenant. A DO block does not name the tenant, so search the whole script.
     let scripts_tenant = words.find_map(|word| tenant_of(word)).filter(|_| session.is_own);
     for statement in statements {
         let Command { kind, action } = &statement.command;
@@ -492,7 +492,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
-        // A migration is exempt: its own transaction marks the audited tables again.
+        // A migration is exempt, because the same transaction restores the audit role's grants on the audited tables.
         let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
         let tampering = tampering.or_else(|| {
             let detail = format!("a statement of {} may change which tables are audited", base.role);

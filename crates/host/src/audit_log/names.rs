@@ -14,13 +14,16 @@ use tracing::debug;
 use super::line::{Event, Line};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum interval between catalog reads for applications' statements, whose aliases are always unknown names.
+/// The minimum interval between catalog reads for applications' statements. Their aliases are never in the catalog, so
+/// each statement would otherwise cause a read.
 const READ_EVERY: Duration = Duration::from_secs(60);
 /// After one of these keywords, a statement's success no longer proves that its words name real objects.
 const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
 
-/// Learns the names in DDL that succeeded, since the catalog may no longer have them, or not yet. DDL has succeeded
-/// if its session continued without an error, or if pgaudit logged it, which happens only after execution.
+/// Learns the names in DDL that succeeded, because the catalog may not show those names when it is read.
+///
+/// DDL has succeeded if its session continued without an error. It has also succeeded if pgaudit logged it, because
+/// pgaudit logs only after execution.
 pub(super) fn learn_from<'a>(names: &Names, lines: impl Iterator<Item = &'a Line>) {
     let mut last: HashMap<&str, Unproven<'_>> = HashMap::new();
     for line in lines {
@@ -80,7 +83,8 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
         Ok::<_, Error>(names)
     };
     let runtime = tokio::runtime::Handle::current();
-    // When the agent stops, a task is cancelled. A timer that this thread polled itself would panic.
+    // Run the timeout in a task, which is simply cancelled when the agent stops. If this thread polled the timer
+    // itself, it would panic once the runtime has shut down.
     let task = runtime.spawn(tokio::time::timeout(READ_TIMEOUT, read));
     match tokio::task::block_in_place(|| runtime.block_on(task)) {
         Ok(Ok(Ok(names))) => names,
@@ -169,7 +173,8 @@ mod tests {
             major: 18,
             programs: Programs { bin_dir: Default::default(), run_as: None },
         };
-        // The race needs the runtime's timers stopped and its sockets not yet, so most rounds miss it.
+        // The panic needs a moment at which the runtime has stopped its timers but not its
+        // sockets. Most rounds miss it.
         for _ in 0..500 {
             let (connector, (send, read)) = (connector.clone(), mpsc::channel());
             let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -1,4 +1,4 @@
-//! Remembers the agent's connection probes, so that the audit does not record them as refused logins.
+//! Remembers the agent's connection probes, so that the audit log does not record them as refused logins.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use super::now_ms;
 const PROBES_MAX: usize = 16_384;
 const PROBE_MS: i64 = 6_000;
 
-/// The source address and time of each recent probe.
-/// PostgreSQL refuses a probe before it logs the agent's session mark.
+/// The source address and time of each recent probe. A refused probe can be recognized only by these, because
+/// PostgreSQL logs no `application_name` for it.
 static PROBES: Mutex<VecDeque<(SocketAddr, i64)>> = Mutex::new(VecDeque::new());
 
 /// Notes that the agent probes the HBA rules from this address.

@@ -80,7 +80,7 @@ impl Auditing {
         }
     }
 
-    /// Stops loading pgaudit if PostgreSQL failed to start because of it, and returns whether that was so.
+    /// Stops loading pgaudit if it caused PostgreSQL's start to fail. Returns whether pgaudit was turned off.
     pub(crate) fn give_up_pgaudit(&self, failure: &str) -> bool {
         let is_cause = failure.contains("\"pgaudit\"") || failure.contains("/pgaudit.so");
         let gives_up = is_cause && self.wants_pgaudit.swap(false, Ordering::Relaxed);

@@ -85,7 +85,8 @@ pub(super) fn request(
     (request, sent)
 }
 
-/// The newest segments, oldest first. They are sent ahead so that searches show them while a backlog cannot be stored.
+/// The newest segments, oldest first. While the registry cannot store a backlog, these are sent ahead of it, so that
+/// searches still show recent records.
 pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec<AuditSegment> {
     let signed = |sequence: u64| {
         let mut segment = spool.read(sequence).ok()??;

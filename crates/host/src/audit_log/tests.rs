@@ -177,7 +177,7 @@ fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
     member.current = SECOND;
     member.run(&mut app, "SELECT 1; DROP TABLE b");
 
-    // The crash comes after the segment is written, and before the position is.
+    // Simulate a crash after the segment is written, but before the position in the log is saved.
     let state = fs::read(member.path("audit/state.json")).unwrap();
     member.collect();
     fs::write(member.path("audit/state.json"), state).unwrap();

@@ -32,7 +32,7 @@ const DATABASES_PER_ROUND: usize = 16;
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most changes that one round records. One is enough to raise the alert.
 const CHANGES_MAX: usize = 100;
-/// If the log has no new line for this long after a comparison, no explaining statement is expected any more.
+/// If the log has no new line for this long after a comparison, stop waiting for a statement that explains a change.
 const SILENCE: Duration = Duration::from_secs(10);
 const NAMES_KEPT_MS: i64 = 86_400_000;
 
@@ -61,8 +61,8 @@ pub(super) struct Comparison {
     inside: BTreeMap<TenantId, Snapshot<(i64, String)>>,
     turns: RoundRobin,
     differences: Vec<Difference>,
-    /// When the differences were found, by PostgreSQL's clock and the agent's.
-    /// They wait until the log is read that far.
+    /// When `differences` were found, by PostgreSQL's clock and by the agent's.
+    /// They are not reported before the log has been read up to that time.
     until: Option<(i64, Instant)>,
 }
 
@@ -92,7 +92,7 @@ impl Comparison {
         if !self.differences.is_empty() {
             let now_ms: i64 = sqlx::query_scalar(NOW).fetch_one(&mut session).await?;
             self.until = Some((now_ms, Instant::now()));
-            // A new login writes a log line after that time, so that the collector gets past it.
+            // Log in, so that PostgreSQL writes a line after that time. The collector can then read past that time.
             host.server().control("postgres").await?;
         }
         host.server().release("postgres", session).await;
@@ -143,8 +143,8 @@ impl Comparison {
         if self.inside.get(tenant).is_none_or(|before| before.state != state) {
             host.auditing().names.add(catalog_names(&mut session).await?);
         }
-        // Skip a database that a restore replaced, or that a step ran on:
-        // a migration's DO blocks are logged only by pgaudit.
+        // Skip a database that a restore replaced, which changes its OID. Also skip one on which a step ran: without
+        // pgaudit, the DDL inside a migration's DO blocks is not logged.
         if let Some(before) = self.inside.get(tenant)
             && before.state.0 == state.0
             && before.state.1 != state.1

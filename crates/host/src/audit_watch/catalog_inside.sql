@@ -1,5 +1,5 @@
--- The database's OID, and a hash of its own objects and their privileges. Maintenance does not change it, and it locks
--- none of them.
+-- The database's OID, and a hash of its objects and their privileges. Maintenance such as VACUUM or REINDEX does not
+-- change the hash. The query locks none of the objects.
 WITH spaces AS MATERIALIZED (
     SELECT oid, nspname, nspowner, nspacl FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', '_reeve_agent')
 ), relations AS MATERIALIZED (

@@ -1,5 +1,5 @@
--- Roles, memberships, databases, their privileges and their settings: what each is called, the names by which a
--- statement can change it, and a hash of its state.
+-- One row for each role, membership and database, and for their privileges and settings. The columns are a description,
+-- the names by which a statement can change the object, and a hash of its state.
 SELECT 'role ' || rolname, ARRAY[rolname::text], hashtextextended(ROW(oid, rolsuper, rolinherit, rolcreaterole, rolcreatedb,
     rolcanlogin, rolreplication, rolbypassrls, rolconnlimit, rolpassword, extract(epoch FROM rolvaliduntil))::text, 0)
 FROM pg_authid

@@ -30,7 +30,8 @@ const NAMED_MAX: usize = 5;
 /// The last line for each setting in postgresql.conf and in the file of `ALTER SYSTEM`.
 const IN_FILES: &str = "SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, '') FROM pg_file_settings \
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
-/// Logging settings on roles and databases. Skips Reeve's own: `$1`, `$2`, and `pgaudit.role` on a move's login.
+/// Logging settings on roles and databases. Skips those that Reeve sets: `$1` and `$2` on a role, and an empty
+/// `pgaudit.role` on the temporary role that loads a tenant's data.
 const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
         coalesce('role ' || r.rolname, 'database ' || d.datname, 'every role') \
     FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, \

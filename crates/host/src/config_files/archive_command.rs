@@ -12,8 +12,9 @@ use crate::installation::Installation;
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
 /// Holds the repository's path on one line, and is empty for a bucket.
 pub(crate) const REPOSITORY_FILE: &str = "repository";
-/// The path by which pgBackRest writes to a folder repository, after changing into it. With the repository's own
-/// path, pgBackRest would recreate it in the empty mount point of an unmounted store, and report success.
+/// The repository path that pgBackRest gets for a folder repository. The command first changes into the real folder,
+/// which fails if its disk is not mounted. Given the real path, pgBackRest would create a new repository in the empty
+/// mount point, and report success.
 pub(crate) const WORKING_FOLDER: &str = "/proc/self/cwd";
 
 /// The folder that holds this server's pgBackRest configuration for archiving.

@@ -18,7 +18,7 @@ const DRAFT: &str = ".draft";
 /// Atomically replaces a file with these bytes, readable only by its owner. A symbolic link at that path is replaced,
 /// and its target is left unchanged.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // A random name, so that writers of the same file do not share one.
+    // The name is random, so that concurrent writers of one file do not share a temporary file.
     let draft = path.with_file_name(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
     let write = AtomicWrite::new(path).temporary(draft).create_folder();
     blocking(|| write.write(bytes))
@@ -107,8 +107,7 @@ pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// The free bytes of a folder's disk, if they are under 1 GiB and under a twentieth of it.
-/// A full disk stops every tenant.
+/// Returns the free bytes of a folder's disk, if they are below both 1 GiB and 5% of the disk's size.
 pub fn low_space(folder: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let free = disk.f_bavail * disk.f_frsize;

@@ -1,7 +1,7 @@
 //! The file through which the agent gives the guard its deadline.
 //!
-//! It is one line of fixed length, overwritten in place and never synced: `1 BOOT_ID MILLISECONDS CRC`. Both processes
-//! share the page cache, and the boot id makes it meaningless after a reboot.
+//! It is one line of fixed length, overwritten in place: `1 BOOT_ID MILLISECONDS CRC`. It is never synced, because both
+//! processes share the page cache. After a reboot the boot id no longer matches, so the line is ignored.
 
 use std::fs::File;
 use std::io;

@@ -46,7 +46,7 @@ pub fn now() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
-/// Whether an agent has ever had a guard, which only a member of a group with standbys needs.
+/// Whether a guard has ever run for this agent. Only a member of a group with standbys needs a guard.
 pub fn has_run(agent_dir: &Path) -> bool {
     agent_dir.join(LOCK_FILE).exists()
 }
@@ -64,13 +64,13 @@ struct Shared {
 impl Guard {
     /// Finds or starts the guard of an instance, and starts it again whenever it dies. Blocks until it runs.
     pub fn start(agent_dir: &Path, postgres_dir: &Path) -> io::Result<Guard> {
-        // After an upgrade has replaced the program, only this link still leads to it.
+        // After an upgrade has replaced the executable, only `/proc/self/exe` still leads to the running one.
         let program = std::env::current_exe().ok().filter(|path| path.exists());
         let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
         Guard::start_with(program, agent_dir, postgres_dir)
     }
 
-    /// The same, with the path of `reeve-agent`.
+    /// Like [`Guard::start`], but with the given path of `reeve-agent`.
     pub fn start_with(program: PathBuf, agent_dir: &Path, postgres_dir: &Path) -> io::Result<Guard> {
         let launcher = Launcher {
             program,
@@ -91,8 +91,8 @@ impl Guard {
         Ok(Guard(shared))
     }
 
-    /// Sets the time by which PostgreSQL must be dead. From [`QUIT_BEFORE`] before it, the guard stops every `postgres`
-    /// process in the data directory, also one that starts later, until the deadline is moved or removed.
+    /// Sets the time by which PostgreSQL must be dead. Starting [`QUIT_BEFORE`] earlier, the guard stops every
+    /// `postgres` process in the data directory, including new ones. It does so until the deadline is moved or removed.
     pub fn arm(&self, deadline: Duration) -> io::Result<()> {
         self.set(Some(deadline))
     }
@@ -111,7 +111,7 @@ impl Guard {
         Ok(())
     }
 
-    /// The deadline, also if an earlier run of the agent set it since the machine booted.
+    /// The current deadline. An earlier run of the agent may have set it, but not before the machine's last boot.
     pub fn deadline(&self) -> Option<Duration> {
         *self.0.deadline.lock()
     }

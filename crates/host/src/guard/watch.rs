@@ -48,7 +48,8 @@ fn run(agent_dir: &Path, postgres_dir: &Path) -> io::Result<()> {
 
     let (mut deadline, mut next_search) = (None, now());
     loop {
-        // The clock is read first, so a pause between the two cannot make a renewed lease look expired.
+        // Read the clock before the deadline. Otherwise a pause between the reads could make a
+        // renewed lease look expired.
         let time = now();
         deadline = file.read().unwrap_or(deadline);
         if deadline.is_some_and(|deadline| time + QUIT_BEFORE >= deadline) {

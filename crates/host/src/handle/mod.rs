@@ -66,8 +66,8 @@ impl Host {
             host.supervisor.initdb().await?;
         }
         host.config_files.configure()?;
-        // A running server may have loaded rules that refuse the agent. One that is down reads the files when it
-        // starts.
+        // A running server may have loaded HBA rules that refuse the agent, so reload. The signal fails if the server
+        // is down, but the server then reads the files when it starts.
         let _ = host.postmaster.signal_reload();
         host.supervisor.ensure_running().await?;
         host.server.end_former_sessions().await?;
@@ -206,7 +206,7 @@ impl Host {
         &self.heartbeats
     }
 
-    /// Deletes the log files that are beyond the limits, except those that the audit has not read.
+    /// Deletes the log files that are beyond the limits, except those that the audit log's collector has not read.
     pub fn prune_logs(&self) {
         let is_unread = audit_log::unread_files(self.settings().audit_dir.as_deref());
         if let Err(error) = self.installation.try_prune_logs(is_unread) {

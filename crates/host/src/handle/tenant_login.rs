@@ -13,8 +13,8 @@ use super::Host;
 const NOT_ADMITTED: &str = "28000";
 
 impl Host {
-    /// Logs in as one of the tenant's logins, as its services do: over TLS, the server verified in full. For a blocked
-    /// tenant the agent also presents its certificate.
+    /// Logs in with one of the tenant's roles, as its services do: with `sslmode=verify-full`. For a blocked tenant,
+    /// the agent also presents its own client certificate.
     pub async fn as_tenant(
         &self,
         tenant: &TenantId,

@@ -35,8 +35,8 @@ impl Blocked {
 pub(super) struct SavedAccess {
     format: u32,
     pub blocked: Blocked,
-    /// The allowlists are copies of the registry's, because the instance has been a standby since it was last primary.
-    /// If false, steps write them, and the registry learns of each change only afterwards.
+    /// True if the allowlists are copies of the registry's, as on an instance that is or last was a standby.
+    /// False if steps write the allowlists. The registry then learns of each change only afterwards.
     pub follows_registry: bool,
 }
 

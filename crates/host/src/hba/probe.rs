@@ -47,7 +47,7 @@ const TLS_ALERT: u8 = 21;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 impl HbaProbe {
-    /// As a tenant's login at its own database, over TLS.
+    /// A probe that connects to the tenant's database as the tenant's role `_a`, over TLS.
     pub fn at(settings: &HostSettings, tenant: &TenantId) -> HbaProbe {
         HbaProbe {
             host: settings.own_host().to_owned(),
@@ -66,7 +66,7 @@ impl HbaProbe {
         self.response().await?.ok_or_else(closed)
     }
 
-    /// The same. `None`: the connection was closed without an answer.
+    /// Like [`HbaProbe::go`], but returns `None` if the connection was closed without an answer.
     pub async fn response(&self) -> Result<Option<HbaProbeResult>, Error> {
         match tokio::time::timeout(TIMEOUT, self.connect()).await {
             Ok(response) => response,

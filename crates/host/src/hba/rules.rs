@@ -140,8 +140,9 @@ impl HbaRules {
         self.access.lock().blocked.contains(tenant)
     }
 
-    /// Applies the registry's answer. Its allowlists are used only on an instance that is or was last a standby. On a
-    /// primary they may be older than a step's latest change, and may lack tenants after a restore of the registry.
+    /// Applies the registry's admission list. The allowlists in it are used only on an instance that is or last was a
+    /// standby. A primary keeps its own: the registry's may be older than a step's latest change, and may lack tenants
+    /// after a restore of the registry.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         // A blocked tenant stays blocked if the answer omits it,
@@ -249,8 +250,8 @@ impl HbaRules {
         self.wanted.lock().get(tenant).cloned()
     }
 
-    /// The ranges that a tenant with this allowlist may connect from: the list or else the default, and the local
-    /// probe's.
+    /// The ranges that a tenant with this allowlist may connect from. An empty allowlist means the default ranges.
+    /// The addresses of the agent's own probes are always included.
     pub fn allowed_ranges(&self, listed: &[Cidr]) -> Vec<Cidr> {
         let from = if listed.is_empty() { &self.installation.settings.default_cidrs } else { listed };
         from.iter().chain(&self.own_ranges).cloned().collect()

@@ -7,7 +7,8 @@ use reeve_storage::backup::wal::parse_lsn;
 
 use super::Installation;
 
-/// Settings that a standby needs at least as large as its primary's: the name, `pg_controldata`'s name, the default.
+/// Settings that must be at least as large on a standby as on its primary. Each entry has the setting's name, its
+/// label in the output of `pg_controldata`, and its default.
 const SHARED_LIMITS: [(&str, &str, u64); 5] = [
     ("max_connections", "max_connections", 100),
     ("max_worker_processes", "max_worker_processes", 8),
@@ -70,7 +71,7 @@ impl Installation {
         let output = command.output().await?;
         let (text, errors) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        // A read during a write fails the checksum, for which pg_controldata only prints a warning.
+        // A read of pg_control during a write can fail the checksum. pg_controldata then only prints a warning.
         if !output.status.success() || text.contains("CRC") || errors.contains("CRC") {
             let message = format!("pg_control cannot be read or fails its checksum: {}", errors.trim());
             return Err(Error::retry("CONTROL_FILE", message));

@@ -68,7 +68,7 @@ pub async fn prepare(
     let version = data_version(instance.data_dir)?;
     let program = binaries::find(instance.bin_dir, Some(&version)).await?.join("psql");
     let owner = OsUser::find(instance.run_as)?;
-    // The agent's settings keep the group's timeouts and the tenant's search path away from a superuser.
+    // These settings override the group's timeouts and the tenant's search path, which must not apply to a superuser.
     let settings = SessionSettings::superuser(version.parse().unwrap_or_default()).with([
         ("log_statement", "all"),
         ("client_min_messages", "notice"),
@@ -77,7 +77,7 @@ pub async fn prepare(
     let psql = || {
         let mut command = Command::new(&program);
         if let Some((uid, gid)) = owner.ids {
-            // That user may not read root's home, where libpq looks for its files.
+            // libpq looks for its files in HOME, and PostgreSQL's OS user may not read root's home.
             command.uid(uid).gid(gid).env_remove("HOME");
         }
         // A variable such as PGSERVICE or PGHOSTADDR would lead to another server.

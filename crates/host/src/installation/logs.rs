@@ -91,7 +91,7 @@ impl Installation {
         self.settings.state_dir.join("postgres.log")
     }
 
-    /// Opens the startup log for a new postmaster. It grows only with starts, so this is where it is rotated.
+    /// Opens the startup log for a new postmaster. The log grows only when PostgreSQL starts, so it is rotated here.
     pub(crate) fn open_startup_log(&self) -> io::Result<File> {
         let path = self.startup_log();
         fs::create_dir_all(&self.settings.state_dir)?;

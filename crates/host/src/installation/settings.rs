@@ -41,7 +41,7 @@ impl HostSettings {
         listen::probe_host(&self.listen)
     }
 
-    /// The address that such a probe comes from, as pg_hba.conf writes it.
+    /// The source address of a local probe, in the syntax of pg_hba.conf.
     pub(crate) fn own_address(&self) -> String {
         match self.own_host().parse::<std::net::IpAddr>() {
             Ok(std::net::IpAddr::V6(address)) => format!("{address}/128"),
@@ -50,8 +50,8 @@ impl HostSettings {
         }
     }
 
-    /// The ranges that a local probe connects from. A name is resolved once, as PostgreSQL does. The machine may reach
-    /// its own address through the loopback.
+    /// The ranges that a local probe connects from. A host name is resolved once, as PostgreSQL does. For a host name,
+    /// the loopback ranges are added, because the machine may reach its own address through them.
     pub(crate) async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
         let name = self.own_host();
         let found = tokio::net::lookup_host((name, self.port)).await;

@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 8192;
 pub(crate) type InitForks = JoinHandle<io::Result<Vec<PathBuf>>>;
 
 impl Installation {
-    /// Begins to read every database's folder, which can overlap with the promotion.
+    /// Starts to search every database's folder in the background, so that the search overlaps with the promotion.
     pub(crate) fn find_init_forks(&self) -> InitForks {
         let base = self.settings.data_dir.join("base");
         spawn_blocking(move || init_forks(&base))

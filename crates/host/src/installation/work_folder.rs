@@ -13,7 +13,7 @@ const MARKER: &str = "created-by-reeve-agent";
 pub(crate) const SERVER_KEY: &str = "reeve_server.key";
 
 impl Installation {
-    /// The data directory itself, if `postgres.data_dir` is a symbolic link.
+    /// The path of the data directory. If `postgres.data_dir` is a symbolic link, this is its target.
     pub(crate) fn real_data_dir(&self) -> PathBuf {
         let named: PathBuf = self.settings.data_dir.components().collect();
         match (fs::read_link(&named), named.parent()) {
@@ -22,7 +22,8 @@ impl Installation {
         }
     }
 
-    /// Holds keys, and a clone until it is complete. It is next to the data directory so that a rename swaps the two.
+    /// Holds keys, and a clone until it is complete. The folder is next to the data directory, so that the clone can
+    /// replace the data directory by a rename.
     pub(crate) fn work_folder(&self) -> PathBuf {
         self.real_data_dir().with_added_extension("reeve")
     }

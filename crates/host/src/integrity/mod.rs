@@ -29,7 +29,7 @@ pub struct Outcome {
     pub error: Option<Error>,
 }
 
-/// Checks a tenant's database, or with the name [`SERVER`] the pages of all other data.
+/// Checks a tenant's database. If `database` is [`SERVER`], checks the pages of all data that belongs to no tenant.
 pub async fn check(host: &Host, database: &str, bytes_per_s: u64) -> Outcome {
     let mut outcome = Outcome::default();
     let checked = match database {
@@ -116,8 +116,8 @@ async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Re
 }
 
 impl Outcome {
-    /// Whether a description is complete and names only damaged pages or missing files,
-    /// which a standby can also detect.
+    /// Whether a text from [`Outcome::damage`] lists all the damage, and all of it is damaged pages or missing files.
+    /// A standby can detect those too, whereas it cannot run `amcheck`.
     pub fn is_only_on_disk(damage: &str) -> bool {
         damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }

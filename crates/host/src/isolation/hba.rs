@@ -7,9 +7,11 @@ use sqlx::PgConnection;
 
 use crate::handle::Host;
 
-/// Lines that cannot be parsed, and rules that allow connections without TLS, with an insecure method, from any
-/// address, or for replication. Members may log in to each other by certificate from any address, and the source of
-/// a move to its copy, with a certificate and a password. The file is parsed once.
+/// Finds lines that cannot be parsed, and rules that allow connections without TLS, with an insecure method, from any
+/// address, or for replication.
+///
+/// Two rules may allow any address. Members log in to each other with a certificate. During a move, the source logs in
+/// to the tenant's new database with a certificate and a password.
 const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \

@@ -30,7 +30,8 @@ const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
     wal_receiver_timeout = '5s'\n";
-/// The line that raises `wal_keep_size`, without its number of megabytes. It overrides the usual value by coming later.
+/// The line that raises `wal_keep_size`, without its number of megabytes. It comes after `SHARED_SETTINGS` in the file,
+/// and so overrides the value there.
 const KEPT_WAL: &str = "# For WAL that the archive lacks.\nwal_keep_size = ";
 /// Settings for slot sync. `hot_standby_feedback` keeps the primary from removing catalog rows that a copied slot
 /// needs. A group's own value comes later in the file, and takes precedence.
@@ -171,7 +172,7 @@ fn read_conf(data_dir: &Path) -> String {
     String::from_utf8_lossy(&conf).into_owned()
 }
 
-/// Creates the role unless it exists. It has no password, so only a certificate lets it in.
+/// Creates the replication role unless it exists. The role has no password, so it can log in only by certificate.
 pub(crate) async fn create_replicator(session: &mut PgConnection) -> Result<(), Error> {
     let exists = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)");
     if exists.bind(REPLICATOR).fetch_one(&mut *session).await? {

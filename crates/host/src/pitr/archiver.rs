@@ -57,7 +57,7 @@ async fn term(pitr: &Pitr) {
             }
             syncing.spawn(sync(pitr.clone(), request.clone()));
         }
-        // A slow registry does not hold up archiving, and its late answer is used.
+        // Wait only briefly, so that a slow registry does not hold up archiving. A later round uses a late answer.
         if let Ok(Some(Ok(Some(response)))) = tokio::time::timeout(SYNC_EVERY, syncing.join_next()).await {
             request.deleted = None;
             former = follow(pitr, &mut writer, response.repository).await;

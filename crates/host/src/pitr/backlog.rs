@@ -35,7 +35,8 @@ struct Backlog {
     disk_bytes: u64,
 }
 
-/// Why WAL is piling up, if it is. This detects it sooner than a late `Mark` would, which matters on a small disk.
+/// Why WAL is piling up, if it is. This finds the fault sooner than waiting for a [`wal::Mark`] to be archived would,
+/// which matters on a small disk.
 pub(super) async fn fault(host: &Host) -> Option<Error> {
     let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
     let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;

@@ -46,7 +46,8 @@ impl ClockWatch {
         Ok(true)
     }
 
-    /// Writes a recent jump to the WAL. It is repeated, because a restore reads only the WAL around its target.
+    /// Writes a recent jump to the WAL. Each call writes it again, because a restore reads only
+    /// the WAL around its target.
     pub(super) async fn record(&self, host: &Host) -> Result<(), Error> {
         let is_recent = |at: Duration| micros(guard::now().saturating_sub(at)) <= NEAR_MICROS;
         if let Some((jump, _)) = self.jump.filter(|(_, at)| is_recent(*at)) {

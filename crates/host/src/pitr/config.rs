@@ -131,7 +131,7 @@ fn bucket_of(name: String, store: StoreAccess, own: &Path, version: Version) -> 
     })
 }
 
-/// The retention. It is pgBackRest's maximum while the primary is damaged: an old backup may be the last healthy one.
+/// The retention in days. While the primary is damaged, nothing expires: an old backup may be the last healthy one.
 fn retention_days(repository: &WalRepository) -> u32 {
     match repository.keep_all {
         true => 9_999_999,

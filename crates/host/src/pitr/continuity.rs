@@ -102,7 +102,7 @@ pub(super) fn check(
 }
 
 impl Run {
-    /// The run's segments, starting `before` segments ahead of the one that holds `lsn`.
+    /// The run's segments, starting `before` segments earlier than the one that holds `lsn`.
     pub(super) fn starting_near<'a>(
         &self,
         history: &'a History,

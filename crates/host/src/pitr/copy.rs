@@ -1,4 +1,4 @@
-//! Copies a pgBackRest repository to a second store, file by file, and lets a recovery fall back to that.
+//! Copies a pgBackRest repository to a second store, file by file, and lets a recovery fall back to that copy.
 //!
 //! A change or deletion in the original is never copied. Files are only added; `pgbackrest expire` on the copy then
 //! lists the new base backups and applies the retention there.
@@ -71,7 +71,7 @@ impl Pitr {
         )
         .await?;
         if INFO_FILES[..2].iter().any(|name| present.contains(*name)) {
-            // The last pass may have been interrupted before it did this.
+            // Fix the files' owner first: the last pass may have been interrupted before it did so.
             give_to_postgres(to, &folder, &original).await?;
             check_same_repository(&original, &copy).await?;
         }
@@ -81,7 +81,7 @@ impl Pitr {
         match copying {
             Ok(true) => {}
             Ok(false) => return Ok(unfinished(present.contains(INFO_FILES[3]))),
-            // The original has expired it since the listing.
+            // A file has expired from the original repository since it was listed.
             Err(error) if error.reason == Reason::Missing => return Ok(unfinished(false)),
             Err(error) => return Err(error.into()),
         }

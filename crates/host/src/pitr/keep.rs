@@ -63,7 +63,7 @@ fn needed_mb(waiting_segments: u64) -> u64 {
     above_usual((waiting_segments * SEGMENT_MB + MARGIN_MB).next_multiple_of(USUAL_MB))
 }
 
-/// Limits that to half of `room_mb`, because a standby cannot free space at once, and a full disk may stop commits.
+/// Limits `needed_mb` to half of `room_mb`. A standby cannot free space at once, and a full disk may stop commits.
 fn kept_mb(needed_mb: u64, room_mb: u64) -> u64 {
     above_usual(needed_mb.min(room_mb / 2).min(ALL_MB) / USUAL_MB * USUAL_MB)
 }

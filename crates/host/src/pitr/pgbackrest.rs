@@ -100,7 +100,7 @@ impl PgBackRest {
         self.copy_with((cores() / 4).clamp(1, 8), args, progress).await
     }
 
-    /// The same on a host without tenants.
+    /// Like `copy`, but with more processes, for a host without tenants.
     pub(super) async fn copy_on_idle_host(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
         self.copy_with(cores().min(16), args, progress).await
     }

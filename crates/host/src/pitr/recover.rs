@@ -45,7 +45,7 @@ pub struct Recovered {
 
 /// The point that a replay reached.
 pub struct Reached {
-    /// Of the last replayed transaction, in microseconds since the Unix epoch.
+    /// The time of the last replayed transaction, in microseconds since the Unix epoch.
     pub time: i64,
     pub warnings: Vec<String>,
 }
@@ -68,7 +68,7 @@ struct Recovery<'a> {
     or_end: bool,
     /// This server writes the archive.
     is_own: bool,
-    /// The store has a copy, which is read next if this fails.
+    /// The store has a copy, which is tried next if this recovery fails.
     has_copy: bool,
     progress: &'a Progress,
 }
@@ -95,7 +95,7 @@ impl Pitr {
             time.ok_or_else(|| Error::permanent("BAD_ORDER", "its time is not valid"))
         });
         let target = target.transpose()?;
-        // Replay creates a tablespace where the original is.
+        // Replay would create a tablespace at its original path, where this server's own files are.
         if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?.next().is_some() {
             return Err(unsupported("this server has a tablespace, which a scratch server could overwrite"));
         }
@@ -277,7 +277,10 @@ impl Recovery<'_> {
         found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
     }
 
-    /// Only the tenant's databases are restored, unless a lost group's tenants share one recovery to its end.
+    /// Restores `base`, and replays the WAL up to `stop`.
+    ///
+    /// Normally only the tenant's databases are restored. A lost group's archive that is replayed to its end is
+    /// restored in full, so that all of its tenants can share one scratch server.
     async fn restore_and_replay(
         &self,
         slot: &mut Slot,

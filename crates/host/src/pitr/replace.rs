@@ -15,7 +15,8 @@ use crate::installation::logs::is_log_name;
 /// Stops PostgreSQL and swaps the directories. The former one is kept in the work folder, since an operator may have
 /// made roles or settings there.
 ///
-/// An agent that dies between the two renames creates an empty instance at its next start, and the step replaces that.
+/// If the agent dies between the two renames, its next start creates an empty instance. The retried step then replaces
+/// that instance.
 pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(), Error> {
     let _lifecycle = host.supervisor().lifecycle_lock.lock().await;
     host.postmaster().shut_down().await?;
@@ -23,7 +24,7 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.postmaster().kill().await?;
     let _files = host.config_files().lock().await;
     let data_dir = host.installation().real_data_dir();
-    // The backup may be of a server that an earlier release created.
+    // The backup may be of a server that an earlier release created, which ran with `wal_level = logical`.
     host.tuning().keep_logical_wal(restored)?;
     if host.installation().has_data() {
         let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();

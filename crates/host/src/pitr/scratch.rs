@@ -37,7 +37,8 @@ const PORT: u16 = 1;
 const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8, \
     coalesce(pg_last_wal_replay_lsn() - '0/0', 0)::int8";
 
-/// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
+/// A shell script that runs the server, and stops it when standard input closes. The agent holds the other end of that
+/// pipe, so the server also stops if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
 
 /// Hot standby is off, so recovery needs none of the original server's limits, and accepts no session until it ends.
@@ -199,7 +200,7 @@ impl Slot {
         session.close().await?;
         progress.keep_alive();
         if let Some((mut child, input)) = self.process.take() {
-            // The watcher then sends SIGQUIT.
+            // The `WATCHED` script then sends SIGQUIT.
             drop(input);
             child.wait().await?;
         }

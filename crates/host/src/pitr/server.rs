@@ -39,7 +39,7 @@ const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The databases that are named after a tenant and are not in `$1`.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}(_(new|old)_[0-9a-f]{16})?$' \
     AND datname <> ALL ($1)";
-/// Tenants' roles, and whether each is a permanent role of one of the tenants in `$1`.
+/// Tenants' roles, and whether to keep each: it belongs to a tenant in `$1`, and is not a restore's temporary role.
 const ROLES: &str = "SELECT rolname::text, left(rolname, 14) = ANY ($1) AND rolname !~ '_new_' FROM pg_roles \
     WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$'";
 const DATABASES_WITH_DATA: &str = "SELECT datname::text FROM pg_database \

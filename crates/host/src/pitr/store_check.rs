@@ -12,7 +12,7 @@ use super::pgbackrest::{PgBackRest, summary};
 use super::{Pitr, archive_error, config, writer};
 
 impl Pitr {
-    /// Creates, reads and deletes a test repository, whose folder stays. Returns the reason if the test was skipped.
+    /// Creates, reads and deletes a test repository, but leaves its folder. Returns the reason if the test was skipped.
     pub async fn test_repository(
         &self,
         store: &Store,
@@ -63,7 +63,7 @@ impl Pitr {
         status.is_ok_and(|status| status.success())
     }
 
-    /// Also removes its configuration, which holds the store's keys.
+    /// Removes the test repository, and also its configuration, which holds the store's keys.
     pub async fn remove_test_repository(&self, store: &Store, name: &str) -> Result<(), StoreError> {
         let _ = std::fs::remove_dir_all(self.test_folder(name));
         delete_folder(store, &format!("{ROOT}/{name}")).await

@@ -26,7 +26,8 @@ use crate::config_files::archive_command;
 use crate::handle::Host;
 use crate::store;
 
-/// How often a mark is archived while there are commits. A lost group loses at most this, one tick and the upload time.
+/// How often a [`Mark`] is archived while there are commits. A lost group loses at most the commits of this interval,
+/// plus one tick and the time of an upload.
 const MARK_EVERY: Duration = Duration::from_secs(50);
 /// The interval in an idle group. It is longer because each mark uses a segment, which standbys receive in full.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
@@ -91,7 +92,8 @@ impl Writer {
         }
     }
 
-    /// The report for the registry. `None` until a taken-over archive is listed: an empty report would clear its error.
+    /// The report for the registry. `None` until an existing archive has been listed, unless there is an error.
+    /// An empty report would clear the error that the registry has on record.
     pub(super) fn report(&self) -> Option<WalArchiveReport> {
         let error = self.error.as_ref().or(self.backup_error.as_ref());
         (error.is_some() || self.archive() != keep::Archive::NotListed).then(|| WalArchiveReport {
@@ -108,8 +110,8 @@ impl Writer {
     /// Archives the last commits before the group changes its repository,
     /// and returns the old repository's final report.
     pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
-        // Within one store, the cause is a new WAL key. It takes effect once its key ring has reached the store, so an
-        // outage may have just ended.
+        // A new repository in the same store means a new WAL key. The key takes effect only once its key ring has been
+        // written to the store. So an outage of the store may have just ended, and left a backlog.
         let wait = match next.is_some_and(|next| next.store == self.repository.store) {
             true => BACKLOG_WAIT,
             false if self.error.is_none() => FINISH_WAIT,
@@ -311,7 +313,7 @@ impl Writer {
 /// Prepares a folder store for a new repository.
 pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepository) -> Result<(), Error> {
     if let Some(root) = store.folder() {
-        // PostgreSQL's user may not be allowed to create them. If this fails too, pgBackRest says why.
+        // Create the folders here, because PostgreSQL's user may not be allowed to. If this fails, pgBackRest says why.
         for (name, mode) in [(ROOT.to_owned(), 0o755), (config::folder_of(repository)?, 0o750)] {
             if !root.join(&name).exists() {
                 let _ = host.installation().make_owned_folder(&root.join(name), mode);

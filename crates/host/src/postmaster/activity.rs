@@ -76,8 +76,8 @@ fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
     match title.split([' ', '\0']).next()? {
         "startup" | "walsender" | "archiver" => Some(title),
         "checkpointer" => {
-            // Each flush adds a context switch. Count them only during a flush:
-            // the checkpointer also polls hung standbys.
+            // Each flush adds a context switch. Count switches only during a flush, because the checkpointer also makes
+            // them while it merely polls a hung standby.
             let status = read("status");
             let is_flushing = ["State:\tD", "State:\tt"].iter().any(|state| status.contains(state));
             let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);

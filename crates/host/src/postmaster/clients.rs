@@ -12,7 +12,7 @@ use super::process_title::ProcessTitle;
 
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
-/// How long to wait for signalled sessions to exit. One that remains runs no further statement.
+/// How long to wait for signalled sessions to exit. A session that is still there runs no further statement.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(50);
@@ -22,8 +22,10 @@ const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT I
     SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type <> 'client backend' OR a.usename = 'ctl_agent')";
 
 impl Postmaster {
-    /// Ends all clients' sessions, and returns once they are gone. Open `session` after closing the instance, so that
-    /// every process that started under the earlier HBA rules is already listed.
+    /// Ends all clients' sessions, and returns once they are gone.
+    ///
+    /// Open `session` after the change to `Mode::Closed`. Every process that started under the earlier HBA rules then
+    /// already exists, and so is found.
     pub(crate) async fn end_client_sessions(&self, session: &mut PgConnection) -> Result<(), Error> {
         let (mut pids, mut is_first) = (self.processes()?, true);
         loop {

@@ -138,7 +138,7 @@ impl Postmaster {
         self.pid_and_state().map(|(pid, _)| pid)
     }
 
-    /// The same, with its state in `/proc`.
+    /// The postmaster's pid and its state letter in `/proc`, if it is running.
     fn pid_and_state(&self) -> Option<(Pid, char)> {
         // The child may have exited and not been reaped yet.
         if let Some(child) = self.child.lock().as_mut() {
@@ -169,7 +169,7 @@ impl Postmaster {
         };
         let pid = pid.as_raw_nonzero();
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        // A process that exits during the read can hide another one. That is unlikely to happen twice.
+        // Read twice: a process that exits during a read can hide another one, but hardly in both reads.
         let begun = list()? + &list()?;
         Ok(begun.split_whitespace().filter_map(|pid| pid.parse().ok()).collect())
     }
@@ -314,7 +314,8 @@ impl Postmaster {
     pub(crate) async fn kill(&self) -> Result<(), Error> {
         self.restarts.lock().phase = Phase::Down;
         let is_starting = self.pid().is_none();
-        // Kill a just-spawned postmaster directly: the search goes by working directory, which it has not changed yet.
+        // Kill a just-spawned postmaster directly. `kill_postgres` finds processes by their working directory, and this
+        // one may not have changed into the data directory yet.
         if let Some(child) = self.child.lock().as_mut().filter(|_| is_starting) {
             let _ = child.start_kill();
         }

@@ -14,7 +14,7 @@ use super::Postmaster;
 
 /// An update counts as finished when the files have not changed for this long.
 const SETTLE: Duration = Duration::from_secs(4);
-/// The same on a primary. It is longer, so that standbys that are updated at the same time report their update first.
+/// Replaces `SETTLE` on a primary. It is longer, so that standbys that are updated at the same time report first.
 const PRIMARY_SETTLE: Duration = Duration::from_secs(8);
 
 /// What is installed.

@@ -28,8 +28,8 @@ const RESTART_ONLY: &str = "SELECT lower(name) FROM pg_settings WHERE context = 
 const TRY_IN_SESSION: &str =
     "SELECT set_config(name, $2, true) FROM pg_settings WHERE lower(name) = $1 AND context = 'user'";
 
-/// Makes PostgreSQL use `desired`, which the registry sent at `read_revision`, and does the restart that it asks
-/// for. Safe to repeat.
+/// Makes PostgreSQL use `desired`, which the registry sent at `read_revision`. Also restarts PostgreSQL if `desired`
+/// requests a restart. Safe to repeat.
 pub async fn apply_config(host: &Host, desired: &Config, read_revision: Revision) -> Result<(), Error> {
     let _guard = host.supervisor().lifecycle_lock.lock().await;
     let tuning = host.tuning();

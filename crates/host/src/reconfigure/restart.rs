@@ -14,7 +14,7 @@ const HANDOFF_MAX: Duration = Duration::from_secs(120);
 /// How long a standby waits for lowered limits to arrive in its primary's WAL. The primary may never lower its own.
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Restarts PostgreSQL if it still runs from replaced files, or with too low a `wal_level` for streams. Safe to repeat.
+/// Restarts PostgreSQL if its programs were replaced, or if its `wal_level` is too low for streams. Safe to repeat.
 pub(super) async fn restart_for_update(host: &Host) -> Result<(), Error> {
     let _guard = host.supervisor().lifecycle_lock.lock().await;
     if host.postmaster().is_stopping() || host.mode() == Mode::Closed {
@@ -46,7 +46,7 @@ pub(super) async fn end_postmaster_on_request(host: &Host) -> Result<(), Error> 
     end_postmaster(host, in_place).await
 }
 
-/// The limits whose value in `pg_control` is higher than the configured one.
+/// The limits, such as `max_connections`, whose value in `pg_control` is higher than the configured one.
 pub(super) async fn limits_to_lower(host: &Host) -> Result<Vec<&'static str>, Error> {
     let limits = host.tuning().limits_to_raise(&host.installation().control_file().await?);
     Ok(limits.iter().map(|limit| limit.name).collect())
@@ -72,7 +72,7 @@ async fn end_postmaster(host: &Host, in_place: bool) -> Result<(), Error> {
     ended.map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))
 }
 
-/// Has replication drain the change streams, if another member will take over.
+/// Asks the replication task to drain the change streams, if another member will take over.
 async fn drain_streams(host: &Host) {
     if host.leads_standbys() && !host.tuning().logical_slots_on_disk().is_empty() {
         let request = &host.streams().drain_request;

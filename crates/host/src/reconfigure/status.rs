@@ -13,8 +13,10 @@ use crate::tuning::logical;
 /// applied.
 const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
     FROM pg_file_settings WHERE name IS NOT NULL";
-/// The running values; NULL where the agent's own session overrides one. `pending_restart` counts only if the running
-/// or the next value is from a file, because it stays set when a new line is removed again before the restart.
+/// The running values, with NULL where the agent's own session overrides one.
+///
+/// `pending_restart` counts only if the running or the next value comes from a file. PostgreSQL leaves that flag set
+/// when a line is added and then removed again before the restart.
 const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
         AND (name, source) <> ('listen_addresses', 'command line') \

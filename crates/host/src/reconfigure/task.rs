@@ -58,7 +58,8 @@ async fn run(host: Host, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch:
             Err(_) => None,
         };
         let is_retry = unfinished.is_some();
-        // A restart requested right after the first stream may arrive before the topology lists that stream.
+        // Raise `wal_level` first. A restart request that follows the creation of a group's first change stream can
+        // arrive before the topology lists that stream.
         if received.as_ref().is_some_and(|wire| wire.logical_wal)
             && let Err(error) = host.config_files().set_has_streams(true).await
         {

@@ -31,8 +31,8 @@ use crate::mode::Mode;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Commits wait only once the checkpointer has seen a non-empty `synchronous_standby_names`. A standby therefore always
-/// has one, with a name that no member can have.
+/// A standby's `synchronous_standby_names`, with a name that no member can have. Commits wait for standbys only once
+/// the checkpointer has seen a non-empty value. With this one, they wait from the first moment after a promotion.
 const NO_STANDBY: &str = "ANY 1 (\"no standby\")";
 
 pub(super) struct Member {
@@ -209,8 +209,9 @@ impl Member {
     pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
         let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
         Ok(MemberSettings {
-            // A dead connection holds the slot until the primary detects it. A walsender that was signalled to exit
-            // ignores its own timeout while it writes its last message, and a checkpoint may be waiting for it.
+            // Use short timeouts, because a dead connection holds the slot until the primary detects it.
+            // `wal_sender_timeout` alone is not enough: an exiting walsender ignores it while it writes its last
+            // message, and a checkpoint may be waiting for that walsender.
             primary_conninfo: format!(
                 "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
             ),

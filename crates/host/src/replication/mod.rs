@@ -54,8 +54,8 @@ use crate::tasks::Tasks;
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the agent of a stopping primary waits for the registry to receive the report that it is fenced.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same with asynchronous replication. It is longer, because only this report keeps the registry from electing a
-/// standby that lacks the last commits.
+/// Replaces `HANDOVER_TIMEOUT` with asynchronous replication. It is longer, because only that report keeps the registry
+/// from electing a standby that lacks the last commits.
 const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the agent announces to the registry, in addition to its steps.
@@ -289,8 +289,9 @@ fn start_lease_thread() -> std::io::Result<Handle> {
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("lease".to_owned());
     thread.spawn(move || {
-        // The guard's priority: a busy host must not run the guard and starve the renewals. On Linux this sets only the
-        // calling thread, and needs a privilege that the agent may not have.
+        // Use the guard's priority. Otherwise a busy host could starve the renewals, while the guard still
+        // runs and stops PostgreSQL. On Linux this affects only the calling thread. It needs a privilege
+        // that the agent may not have.
         let _ = rustix::process::setpriority_process(None, -20);
         runtime.block_on(std::future::pending::<()>())
     })?;

@@ -48,7 +48,7 @@ pub(super) enum Stage {
 pub(super) enum Data {
     #[default]
     Intact,
-    /// A clone or rewind has begun. It must not be started.
+    /// A clone or rewind has begun. PostgreSQL must not be started on this directory.
     Incomplete,
     /// It was rewound, and has not replayed enough WAL yet to be consistent.
     Rewound,
@@ -63,7 +63,7 @@ pub(super) struct DivergedWal {
     pub timeline: u32,
     pub from_lsn: u64,
     pub bytes: u64,
-    /// `None` if they were not counted.
+    /// The number of commits in this WAL. `None` if they were not counted.
     #[serde(default)]
     pub commits: Option<u64>,
 }

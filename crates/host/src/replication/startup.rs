@@ -28,7 +28,8 @@ pub async fn expect_group(agent_dir: &Path) -> anyhow::Result<()> {
     saved.with_context(|| format!("cannot write to {}", agent_dir.display()))
 }
 
-/// Call after the join, so that the first start needs no registry. If it does not answer now, that start asks again.
+/// Fetches the agent's role, so that its first start needs no registry. Call after the join.
+/// If the registry does not answer now, the first start asks again.
 pub async fn learn_group(agent_dir: &Path, name: &str, api: &Api) -> anyhow::Result<()> {
     let store = Store::open(agent_dir)?;
     for _ in 0..TRIES_AT_JOIN {

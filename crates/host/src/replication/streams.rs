@@ -4,8 +4,9 @@
 //! old primary   catch up ─► reject tenants ─► drain ─► write the record ─► shut down
 //! new primary   read the record ─► create its slots ─► delete the record ─► admit tenants
 //! ```
-//! The record travels in the WAL, and is deleted before any tenant can write again. So if a member finds the record,
-//! no tenant has committed since it was written, and a slot created at that point misses no change.
+//! The record lists the drained slots. It is stored in a catalog, so it reaches the standbys through the WAL, and it is
+//! deleted before any tenant can write again. So if a member finds the record, no tenant has committed since it was
+//! written, and a slot created at that point misses no change.
 //!
 //! On PostgreSQL 17 and later the new primary usually has copies of the slots already; see `slot_sync`.
 
@@ -66,9 +67,10 @@ struct Record {
 }
 
 impl Record {
-    /// Whether the record is still valid. It is not after a forced failover, since sinks may have changes that this
-    /// member lacks. Nor is it after an extra timeline, which comes from a recovery or from an agent too old to know of
-    /// records.
+    /// Whether the record is still valid.
+    ///
+    /// A forced failover invalidates it, since sinks may have changes that this member lacks. So does more than one new
+    /// timeline: the extra one comes from a recovery, or from a promotion by an agent too old to delete the record.
     fn holds(&self, forced_epoch: u64, timeline: i64) -> bool {
         self.epoch >= forced_epoch && (self.timeline..=self.timeline + 1).contains(&timeline)
     }
@@ -126,7 +128,8 @@ impl Member {
         })
     }
 
-    /// Rejects tenants, unless there is nothing to drain. The caller must shut PostgreSQL down afterwards.
+    /// Rejects tenants, waits for these slots' sinks, and writes the record. Does nothing if there are no slots.
+    /// The caller must shut PostgreSQL down afterwards.
     pub(super) async fn drain_streams(&self, slots: Slots) {
         let is_open = self.host.mode() == Mode::Primary && self.store.get().stage == Stage::Open;
         if slots.is_empty() || !is_open {

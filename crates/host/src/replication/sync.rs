@@ -25,7 +25,7 @@ const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(900);
 /// The longest call timeout. An answer that is too late to renew the lease still brings the topology.
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 12;
-/// The urgent interval grows by this for each unanswered call, so that a slow registry gets fewer reports.
+/// While reports are urgent, their interval grows by this for each unanswered call. So a slow registry gets fewer.
 const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);
@@ -222,8 +222,8 @@ impl Exchange<'_> {
     }
 }
 
-/// Whether an answer is at least as new as the last one that was used. A restored registry may have a lower revision,
-/// and one of release 0.2 sends none.
+/// Whether an answer is at least as new as the last one that was used. A call that was sent after that answer arrived
+/// always counts as newer: a restored registry may have a lower revision, and a registry of release 0.2 sends none.
 fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
     last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }

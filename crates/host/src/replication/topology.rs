@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::members::SLOT_PREFIX;
 use crate::mutant;
 
-/// Networks over which members reach each other, by preference. Without these, a member's first endpoint is used.
+/// Networks over which members reach each other, by preference. A member in neither is reached at its first endpoint.
 const NETWORKS: [&str; 2] = ["replication", "default"];
 
 /// A group's topology. The default is a group that has only this member.

@@ -1,7 +1,7 @@
 //! Terminates sessions that are no longer allowed.
 //!
-//! A tenant can connect again and again, and slowly. So only the backends that existed when the rules changed are
-//! awaited or ended.
+//! Only the backends that existed when the rules changed are awaited or ended. Waiting for all connecting backends
+//! might never finish, because a tenant can keep opening slow connections.
 
 use std::time::Duration;
 
@@ -47,9 +47,11 @@ const CONNECTING: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NO
 /// `authentication_timeout` gives a client ten seconds for its startup packet, and ten more for its password.
 const CONNECTING_MAX: Duration = Duration::from_secs(21);
 
-/// Waits until every backend that is connecting now has logged in or exited, since each uses the HBA rules from when
-/// it connected. After `CONNECTING_MAX`, a backend of one of `logins` that is still connecting is stalling (with
-/// `post_auth_delay`), and is terminated.
+/// Waits until every backend that is connecting now has logged in or exited. Such a backend still uses the HBA rules
+/// from when it connected.
+///
+/// A backend of one of `logins` that is still connecting after `CONNECTING_MAX` is terminated. Its client is stalling
+/// on purpose, with `post_auth_delay`.
 pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     let until = Instant::now() + CONNECTING_MAX;
     let mut pending = host.postmaster().processes()?;

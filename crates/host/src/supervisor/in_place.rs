@@ -1,7 +1,7 @@
 //! Restarts the primary of a group with standbys as the primary, without an election.
 //!
-//! Only that can lower a limit such as `max_connections`:
-//! a standby needs at least the value in the WAL that it replays.
+//! This is the only way to lower a limit such as `max_connections`. A server that starts as a standby needs at least
+//! the value that is recorded in the WAL that it replays.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -124,8 +124,8 @@ impl Supervisor {
     }
 
     async fn accepts_connections(&self) -> bool {
-        // Connect during a shutdown too: the refusal makes the agent close its idle sessions,
-        // for which a smart shutdown waits.
+        // Try to connect during a shutdown too. The refusal makes the agent close its idle sessions, and a smart
+        // shutdown waits for those sessions.
         self.postmaster.status().is_some_and(|status| status != "starting")
             && self.server.control("postgres").await.is_ok()
     }

@@ -22,7 +22,7 @@ pub(crate) enum Listener {
 }
 
 impl Supervisor {
-    /// How the last postmaster was started, also by an earlier run of the agent.
+    /// The listener with which the last postmaster was started, even if an earlier run of the agent started it.
     pub(crate) fn listener(&self) -> Listener {
         let options = std::fs::read_to_string(self.installation.settings.data_dir.join("postmaster.opts"));
         let options = options.unwrap_or_default();

@@ -12,14 +12,15 @@ use tracing::info;
 
 use super::{Tuning, Values};
 
-/// A file in the agent's state directory that exists while the group has streams, for a start without the registry.
+/// A file in the agent's state directory that exists while the group has streams. With it, the agent can choose
+/// `wal_level` at a start while the registry is unreachable.
 pub(crate) const STREAMS_FILE: &str = "logical-wal";
 /// A file in the data directory of an instance that always uses `wal_level = logical`. Clones, rewinds and base backups
 /// copy the file, so a standby has its primary's level from its first start.
 const MARKER: &str = "reeve_logical_wal";
 /// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
 const RESERVED: usize = 20;
-/// All sessions share one table of locks, which this sizes. A migration that creates 2,000 tables holds 26,000 of them.
+/// Sizes the lock table that all sessions share. A migration that creates 2,000 tables holds 26,000 locks.
 const LOCKS_PER_TRANSACTION: u32 = 256;
 /// In a slot's `state` file: the OID of its database, which is 0 for a physical slot.
 const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
@@ -27,7 +28,7 @@ const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
 /// Whether the group has streams.
 pub(crate) struct LogicalWal {
     pub(crate) has_streams: AtomicBool,
-    /// Counts the reloads that applied a change of this flag.
+    /// Counts the reloads that applied a change of `has_streams`.
     pub reloads: AtomicU32,
 }
 
@@ -41,7 +42,8 @@ impl LogicalWal {
 }
 
 impl Tuning {
-    /// Whether the group has accepted streams, as the registry last reported, also to an earlier run of the agent.
+    /// Whether the group has accepted streams, as the registry last reported. The value
+    /// survives a restart of the agent.
     pub fn has_streams(&self) -> bool {
         self.logical.has_streams.load(Ordering::SeqCst)
     }
@@ -53,7 +55,7 @@ impl Tuning {
             || self.stored.lock().values().contains_key("wal_level")
     }
 
-    /// Makes the instance in this directory, and every later copy of it, always run with those settings.
+    /// Makes the instance in this directory, and every later copy of it, always run with `wal_level = logical`.
     pub(crate) fn keep_logical_wal(&self, data_dir: &Path) -> io::Result<()> {
         self.installation.write_owned(&data_dir.join(MARKER), b"")
     }

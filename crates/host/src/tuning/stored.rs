@@ -21,7 +21,7 @@ pub(crate) struct StoredSettings {
     /// The registry's revision when it sent `desired`.
     pub read_revision: Revision,
     pub desired: Config,
-    /// The desired values that PostgreSQL has not rejected, and the previous values of those that it has.
+    /// The values in use: each desired value that PostgreSQL accepted, and the previous value of each rejected one.
     pub accepted: Values,
     /// What `accepted` was when PostgreSQL last started.
     pub last_good: Values,

@@ -52,8 +52,8 @@ struct Successors {
 
 #[derive(Default)]
 struct Progress {
-    /// The write position. Only this shows progress while a reconnected standby receives its
-    /// segment again from the start.
+    /// The write position. A reconnected standby receives its current segment again from the start, and meanwhile its
+    /// flush position does not move.
     written: i64,
     /// Whether to keep waiting for the standby while it is disconnected.
     may_return: bool,

@@ -49,7 +49,7 @@ pub(super) struct Heartbeat {
     standbys: BTreeMap<String, Progress>,
     lost_slots: BTreeSet<String>,
     /// A quorum's revision, and an LSN written after every walsender began to use that quorum.
-    /// Flushing it confirms the quorum.
+    /// The quorum is confirmed once its standbys have flushed that LSN.
     barrier: Option<(u64, u64)>,
     confirmed: Option<u64>,
     /// What the promotion or the quorum waits for, since when, and whether that was logged.
@@ -95,7 +95,7 @@ impl Heartbeat {
     pub(super) async fn run(mut self) {
         loop {
             let Err(error) = self.run_session().await;
-            // A server that answers that it has no free connection is not hung.
+            // "Too many connections" is still an answer, so the server is not hung.
             if error.is_full() {
                 self.last_beat.send_replace(Instant::now());
             }
@@ -193,7 +193,8 @@ impl Heartbeat {
         let is_in_use = senders.iter().all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
         let has_overrides = self.member.has_overrides();
         match self.barrier {
-            // Commits may not have waited for the quorum meanwhile, so it needs a new barrier after them.
+            // The quorum's setting is not in effect, so some commits may not have waited. Confirm it again with a new
+            // barrier, which comes after those commits.
             Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
                 (self.barrier, self.confirmed) = (None, None);
             }

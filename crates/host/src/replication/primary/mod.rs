@@ -37,7 +37,7 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the checkpoint after a promotion waits for tenants to be admitted, since it would slow that down.
+/// How long the checkpoint after a promotion waits for tenants to be admitted first. It would delay their admission.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ impl Member {
             self.report_stopped().await;
         }
         self.edit_report(|report| report.promotion_failed = true);
-        // The registry now begins an election. If this is the only member, that needs it to run as a standby first.
+        // The registry now begins an election. If this is the only member, it must run as a standby to be elected.
         if !self.host.postmaster().exists() {
             let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
@@ -239,7 +239,7 @@ impl Member {
         Ok(())
     }
 
-    /// A candidate admits no tenant, and so needs no lease yet.
+    /// Enforces the lease if this is the primary of a quorum. A candidate admits no tenant, and so needs no lease yet.
     async fn apply_lease(&self, topology: &Topology) -> Result<(), Error> {
         self.lease.guard().await?;
         match topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
@@ -321,7 +321,7 @@ impl Member {
             if is_current(&self.store.get()) {
                 self.drain_streams(streams).await;
                 info!("shutting down for a switchover");
-                // The shutdown would wait for the store. The next primary archives the last segment.
+                // Stop archiving, or the shutdown would wait for the store. The next primary archives the last segment.
                 pitr::stop_archiving(&self.host);
                 return self.persist("stop", async || self.host.postmaster().begin_shutdown()).await;
             }

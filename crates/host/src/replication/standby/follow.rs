@@ -203,8 +203,8 @@ impl Member {
             );
             return Err(Error::permanent("NO_POSTGRES", why));
         }
-        // Skip the identity check for an incomplete directory, which was checked before its rebuild began, and for
-        // one without pg_control, which can only be replaced.
+        // Skip the check of the system identifier in two cases. An incomplete directory was checked before its rebuild
+        // began. A directory without pg_control can only be replaced.
         let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
         let saved = self.store.get();
         if !self.host.installation().has_data() || !has_control_file || saved.data == Data::Incomplete {

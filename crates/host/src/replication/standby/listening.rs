@@ -94,8 +94,8 @@ impl<'a> Listening<'a> {
         self.member.is_unhealthy() || (!follows && self.member.host.mode() == Mode::Closed)
     }
 
-    /// Whether a restart without a listener is safe. It is not while there is no primary, since this member may be
-    /// promoted. Nor is it for a quorum member: commits would wait while it replays its own WAL after the restart.
+    /// Whether a restart without a listener is safe. It is unsafe while there is no primary, since this member may be
+    /// promoted. It is also unsafe for a quorum member: commits would wait while it replays its WAL after the restart.
     fn may_stop_listening(&self) -> bool {
         let saved = self.member.store.get();
         let topology = &saved.topology;

@@ -37,7 +37,7 @@ const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A probe gets twice as long as the last one took, up to this.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
-/// By then the startup process has looked for WAL again. More than twice `wal_retrieve_retry_interval`.
+/// The time within which the startup process looks for WAL again: more than twice `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
 /// A replay that takes longer may be waiting for a tenant's query.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,7 +96,8 @@ pub(super) struct Supervisor<'a> {
     replay: ReplayCheck<'a>,
     listening: Listening<'a>,
     slot_sync: SlotSync<'a>,
-    /// When it was first seen without a WAL receiver, when its replay position last changed, and that position.
+    /// When the standby was first seen without a WAL receiver, when its replay position last
+    /// changed, and that position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
 }
@@ -304,7 +305,8 @@ impl<'a> Supervisor<'a> {
         })
     }
 
-    /// Asks the server, because its configuration may already have the higher value.
+    /// Whether the standby runs with lower limits than its primary. It queries the running values, because the
+    /// configuration files may already have the higher ones.
     async fn runs_below_limits(&mut self) -> Result<bool, Error> {
         let control = self.member.host.installation().control_file().await?;
         let Some(session) = &mut self.session else {
@@ -323,8 +325,8 @@ impl<'a> Supervisor<'a> {
             // A former primary's slots would keep its WAL for ever.
             slots::maintain(&mut session, &[]).await?;
             let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
-            // The agent itself lowers `max_wal_senders` after the last stream in a group from an earlier release. The
-            // primary follows at its next restart, so this is not an error.
+            // Ignore `max_wal_senders`. In a group that an earlier release created, the agent itself lowers it once the
+            // last change stream is gone. The primary takes the lower value at its next restart.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
@@ -364,8 +366,9 @@ impl<'a> Supervisor<'a> {
         }
         let is_complete = match probe.received {
             Some(received) if received <= replayed => true,
-            // Either the rest is an incomplete record, or the startup process has not seen it yet. If that process is
-            // asleep after its retry interval has passed, it has seen it. A starved or frozen process is not asleep.
+            // More was received than replayed. Either the rest is an incomplete record, or the startup process has not
+            // seen it yet. The process has seen it if it is asleep after its retry interval has passed.
+            // A starved or frozen process does not count as asleep.
             Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),
         };

@@ -73,7 +73,7 @@ impl Member {
         let is_source_damaged =
             copied.as_ref().is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
         self.memory.lock().is_source_damaged = is_source_damaged;
-        // The damage may have been found during the copy.
+        // Check again: damage on the primary may have been found during the copy.
         let allowed = match is_requested {
             true => Ok(()),
             false => self.check_may_replace(before.data, "a new clone"),
@@ -92,7 +92,7 @@ impl Member {
         remove_folder(&replaced).await?;
         // Remove the primary's log files, which the audit collector would read as this member's.
         remove_folder(&clone.join("log")).await?;
-        // Check the data directory again: it may have changed during the clone, and the agent replaces only its own.
+        // Check the data directory again. It may have changed during the clone, and must still be the agent's own.
         self.host.installation().inspect_data_dir()?;
         let own_settings = self.set_own_files_aside()?;
         {
@@ -160,8 +160,8 @@ impl Member {
         Ok(self.store.update(begin).await?)
     }
 
-    /// Both tools copy the primary's log and settings.
-    /// Moves this member's log away, and returns its `ALTER SYSTEM` file.
+    /// Moves this member's log away, and returns the content of its `ALTER SYSTEM` file.
+    /// `pg_basebackup` and `pg_rewind` would replace both with the primary's.
     fn set_own_files_aside(&self) -> io::Result<Vec<u8>> {
         let data_dir = &self.host.settings().data_dir;
         if data_dir.join("log").exists() && !self.host.installation().logs_aside().exists() {
@@ -195,7 +195,7 @@ impl Member {
         Ok(self.store.update(finish).await?)
     }
 
-    /// Returns what it wrote to stderr.
+    /// Runs the tool, and returns what it wrote to stderr.
     async fn run_tool(&self, tool: &str, target: Target, arguments: &[String]) -> Result<String, Error> {
         let mut command = self.host.installation().command(tool);
         command.arg(&target.0).args(arguments).env_remove("LANGUAGE");

@@ -19,8 +19,8 @@ use crate::replication::topology::Phase;
 const PERIOD: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns whether the settings allow slot sync (an unset `hot_standby_feedback` does, since the agent sets it), the
-/// names of the usable copies, whether any copy is still temporary, and the worker's pid.
+/// Returns whether the settings allow slot sync, the names of the usable copies, whether any copy is still temporary,
+/// and the worker's pid. `hot_standby_feedback` at its default counts as on, since the agent then turns it on.
 const STATE: &str = "SELECT current_setting('wal_level') = 'logical' AND EXISTS (SELECT FROM pg_settings \
         WHERE name = 'hot_standby_feedback' AND (setting = 'on' OR source = 'default')), \
     coalesce(array_agg(slot_name::text) FILTER (WHERE NOT temporary AND invalidation_reason IS NULL), '{}'), \
@@ -38,9 +38,10 @@ pub(super) struct SlotSync<'a> {
 }
 
 impl Member {
-    /// Whether to run the worker while following a primary. Not if its requirements are unmet, since PostgreSQL would
-    /// log an error for each connection. Nor during a promotion: the candidate may have slots that a forced failover
-    /// invalidated.
+    /// Whether to run the slot sync worker while following a primary.
+    ///
+    /// It stays off if its requirements are unmet, since PostgreSQL would log an error for each connection. It also
+    /// stays off during a promotion: the candidate may have slots that a forced failover invalidated.
     pub(in crate::replication) fn syncs_slots(&self) -> bool {
         let is_blocked = self.memory.lock().cannot_sync_slots;
         !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()

@@ -85,7 +85,8 @@ async fn is_rejected(config: &Config, files: &IdentityFiles) -> anyhow::Result<b
     ))
 }
 
-/// Runs until a signal stops it. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
+/// Runs until a signal stops the agent, and then stops PostgreSQL too. After SIGUSR1 or a crash, PostgreSQL keeps
+/// running, and the next agent process adopts it.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     panics::exit_on_panic();
     let tasks = Tasks::default();

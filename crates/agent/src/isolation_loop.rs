@@ -117,7 +117,8 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     loop {
         ticks.tick().await;
         while work.try_join_next().is_some() {}
-        // A scan during a repair may see it half done. Its findings are reported, but start no further repair.
+        // While a repair runs, a scan may see it half done. That scan's findings are reported,
+        // but start no further repair.
         let free = worker.clone().try_lock_owned().ok();
         let accepted = scanner.checker.accepted_findings();
         let found = scanner.check().await;

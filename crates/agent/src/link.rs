@@ -202,8 +202,8 @@ impl Link {
                         if let Some(ended) = self.handle(down) {
                             return ended;
                         }
-                        // Reset only after a second heartbeat: a node without a quorum accepts a session,
-                        // but ends it at the first.
+                        // Reset the backoff only after the second heartbeat. A node without a quorum accepts a session,
+                        // but ends it at the first heartbeat.
                         if has_lasted {
                             backoff.reset();
                         }

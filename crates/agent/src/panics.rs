@@ -37,8 +37,10 @@ fn exit() -> ! {
     std::process::exit(EXIT_CODE)
 }
 
-/// Returns `None` if `work` panics. Steps use this: the registry would order a panicking step again after each restart,
-/// so one tenant could keep the agent down.
+/// Runs `work`, and returns `None` if it panics, without ending the process.
+///
+/// Steps run inside this. If a step's panic ended the process, the registry would order that step again after each
+/// restart, so one tenant could keep the agent down.
 pub(crate) async fn contain<T>(work: impl Future<Output = T>) -> Option<T> {
     CONTAINED.scope((), AssertUnwindSafe(work).catch_unwind()).await.ok()
 }

@@ -39,7 +39,7 @@ struct Reading {
 }
 
 impl SoftwareReport {
-    /// Does not wait, since heartbeats call it: a reading that is due is taken in the background.
+    /// The last reading. Heartbeats call this, so it never waits: a reading that is due is taken in the background.
     pub(crate) fn current(&self, executor: &Arc<StepExecutor>) -> Option<MemberSoftware> {
         let mut reading = self.0.lock();
         if reading.next.take_if(|next| *next <= Instant::now()).is_some() {

@@ -1,7 +1,7 @@
-//! Finds replaced databases that the registry does not list.
+//! Finds replaced databases (`TENANT_old_…`, kept after a restore) that the registry does not list.
 //!
-//! A failover to a lagging replica leaves one when it loses the undo of a restore, or the drop of a replaced database.
-//! No expiry would drop it, and after a lost undo it may hold the only copy of some of the tenant's rows.
+//! Such a database appears when a failover to a lagging replica loses the undo of a restore, or loses the drop of a
+//! replaced database. The registry never expires it. After a lost undo, it may hold the only copy of some rows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct UnlistedCheck {
 }
 
 impl UnlistedCheck {
-    /// Checks the replaced databases of `tenants`. Those of any other tenant are reported as its leftovers.
+    /// Checks the replaced databases of `tenants`. Another rule reports those of unknown tenants, as leftovers.
     pub(crate) async fn check(
         &mut self,
         server: &Server,

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use reeve_database::server::connector::Programs;
 use tracing::warn;
 
-/// Searches `postgres.bin_dir`, the folders of Debian's and Red Hat's packages, and `PATH`. If none has it, returns the
-/// folder in which the system's package would put it, so that installing that package needs no restart.
+/// Searches `postgres.bin_dir`, the folders of Debian's and Red Hat's packages, and `PATH`. If none has the right
+/// `pg_dump`, returns the folder that the system's package would install it in. The agent then finds the program
+/// without a restart once that package is installed.
 pub(super) async fn find(bin_dir: Option<&Path>, major: u32) -> PathBuf {
     if let Some(bin_dir) = bin_dir {
         if major_in(bin_dir).await == Some(major) {

@@ -11,7 +11,7 @@ use super::address;
 
 const UNSUITABLE: &str = "UNSUITABLE_SERVER";
 const MAJOR_MIN: u32 = 15;
-/// A startup option that detects a pooler, which refuses or drops the startup options that the agent depends on.
+/// A startup option with a recognizable value. A pooler refuses or drops it, like the options that the agent needs.
 const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
 
 /// Returns the statement that grants each privilege that the account lacks. `$1` is appended to each `GRANT`.

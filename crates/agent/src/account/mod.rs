@@ -77,7 +77,8 @@ fn settings(config: &Config) -> Result<&ExternalSettings, Error> {
     config.external().ok_or_else(refused)
 }
 
-/// The CA file itself if drivers can read it, so that its renewal needs no restart. Otherwise a converted copy.
+/// Returns the configured CA file if drivers can read it as it is. A renewed file is then used without a restart.
+/// Otherwise, writes a copy as plain PEM and returns that.
 fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf, Error> {
     let pem = ca_pem(settings)?;
     let certificates = |bytes: &[u8]| {

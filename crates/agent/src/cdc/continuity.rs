@@ -1,12 +1,12 @@
-//! Decides when streams may send, which changes no failover can undo, and whether a stream can continue.
+//! Decides when streams may send, up to where the WAL is safe from a failover, and whether a stream can continue.
 //!
 //! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
 //! `replication/streams.rs` in `reeve-host` keeps it true. Before a switchover it closes the server to tenants, waits
 //! until each slot's `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next
 //! primary creates them again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the
-//! slots, which a failover uses. So the stream loop needs no drain of its own and reports none. It only has to
+//! slots, which a failover uses. So a stream's own loop does nothing special for a switchover. It only has to
 //!
-//! - run inside [`Continuity::while_sending`], which unlike `Host::while_primary` lasts through a drain,
+//! - run inside [`Continuity::while_sending`], which keeps running while the server is closed for that wait,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
 //! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
 //!
@@ -30,8 +30,8 @@ use crate::hosting::Hosting;
 const POLL: Duration = Duration::from_millis(100);
 pub(super) const FELL_BEHIND: &str = "the stream fell behind by more WAL than the server keeps";
 
-/// Returns whether the slot is in the database `$2` and fully created, why it is invalid, whether the streams'
-/// publications exist, and the end of the WAL. PostgreSQL 17 added `invalidation_reason`.
+/// Returns four columns about the slot `$1`: whether it is in the database `$2` and fully created; why it is invalid;
+/// whether the streams' publications exist; and the end of the WAL. `invalidation_reason` is new in PostgreSQL 17.
 const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT NULL, false), \
     CASE WHEN wal_status = 'lost' THEN coalesce(to_jsonb(s) ->> 'invalidation_reason', 'wal_removed') END, \
     current_database() <> $2 OR EXISTS (SELECT FROM pg_publication WHERE starts_with(pubname, 'reeve_cdc_')), \

@@ -27,7 +27,7 @@ pub(super) struct Delivery<'a> {
     not_before: Instant,
     /// The payload that the sink had not stored when the session was closed.
     held: Option<Payload>,
-    /// The latest transaction that was checked to be safe from failover before its commit LSN was known.
+    /// The latest unfinished transaction that is already known to be safe from a failover.
     checked: Option<u64>,
     /// The position at which a permanent error stopped the stream. The error is reported until the stream gets past it.
     stuck_at: u64,
@@ -57,7 +57,8 @@ impl<'a> Delivery<'a> {
         self.position.subscribe()
     }
 
-    /// Sends what `read` queues, until that has ended and the queue is empty. A dead sink cancels `read`.
+    /// Sends what `read` queues, until `read` has ended and the queue is empty. If the sink keeps failing, `read` is
+    /// cancelled.
     pub(super) async fn pump<T>(
         &mut self,
         queue: mpsc::Receiver<Batch>,
@@ -109,8 +110,8 @@ impl<'a> Delivery<'a> {
             let mut achieved = progress.lock();
             achieved.waiting_since = Some(achieved.waiting_since.map_or(since, |known| known.min(since)));
         }
-        // The end of an unfinished transaction is unknown, and a standby may have only part of its commit record.
-        // Everything that PostgreSQL has decoded is flushed, so wait for the flush position instead.
+        // The commit record of a partly decoded transaction ends at an unknown LSN, and a standby may have only part of
+        // it. PostgreSQL decodes only flushed WAL, so the current flush position is a safe upper bound. Wait for that.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
             needed = needed.max(slots::flushed_lsn(stream.server()).await?);

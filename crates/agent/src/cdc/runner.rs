@@ -102,7 +102,8 @@ impl Runner {
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
-            // Register nothing before the first sweep, which adds the slots that an earlier run left.
+            // Publish nothing to the isolation check before the first sweep. Until then, the list lacks the slots that
+            // an earlier run of the agent left, and the check would report them.
             let is_listed = self.context.hosting.streams().registered.lock().is_some();
             if is_listed {
                 self.context.continuity.register(self.registered.clone());
@@ -244,8 +245,8 @@ impl Runner {
         }
     }
 
-    /// Polls the tables of streams that are not running.
-    /// A published table that has lost its key refuses updates until a poll notices that.
+    /// Polls the catalogs for streams that are not running. If a published table loses its key, PostgreSQL refuses
+    /// updates of it until a poll notices the change.
     fn poll_for_idle_streams(&mut self) {
         if !polling::is_used(self.context.hosting.server()) {
             return;

@@ -31,18 +31,21 @@ const MIGRATION_POLL: Duration = Duration::from_secs(1);
 const IS_BLOCKING: &str =
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND $1 = ANY (pg_blocking_pids(pid)))";
 
-/// The first sessions that the session `$1`, or that of the slot `$2`, waits for. A prepared transaction has the pid 0.
+/// Describes up to three sessions that block the session `$1`, or else the session that holds the slot `$2`.
+/// A prepared transaction has the pid 0.
 const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
         ELSE format('session %s of role %s in database %s, whose transaction has been open for %s s', \
             pid, usename, datname, extract(epoch FROM now() - xact_start)::bigint) END \
     FROM unnest(pg_blocking_pids(coalesce($1, (SELECT active_pid FROM pg_replication_slots WHERE slot_name = $2)))) AS pid \
         LEFT JOIN pg_stat_activity USING (pid) LIMIT 3";
 
-/// Small tables first, since those are the ones that applications truncate.
+/// Small tables come first: applications tend to truncate those, and truncating an unread table restarts the snapshot.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
-/// Whether a table is unchanged since the snapshot. It compares catalog rows, which the snapshot shows as they were,
-/// with catalog functions, which see the present. A rewritten table would look empty, and a column that has taken
-/// another's name would be read under the wrong masking rule.
+/// Whether a table is unchanged since the snapshot. Catalog rows show the state at the snapshot, whereas catalog
+/// functions see the present, so the query compares the two.
+///
+/// A changed table must not be read. A rewritten table would look empty, and a column that has taken another's name
+/// would be read under the wrong masking rule.
 const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenode = pg_relation_filenode(oid), false) \
         AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND attname::text IS DISTINCT FROM \
             (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3]) \
@@ -68,7 +71,7 @@ pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Resul
     Ok(())
 }
 
-/// The same for the tables with these IDs, using a temporary slot.
+/// Like [`read`], but only for the tables whose IDs are in `reasons`, and with a temporary slot.
 /// Returns the slot's connection, its position and the tables.
 pub(super) async fn read_again(
     stream: &Stream,

@@ -42,7 +42,7 @@ const IDLE_EVERY: Duration = Duration::from_millis(50);
 const IS_LOGICAL: &str = "SELECT current_setting('wal_level') = 'logical'";
 const TYPES: &str = "SELECT oid::bigint, format_type(CASE typtype WHEN 'd' THEN typbasetype ELSE oid END, NULL) \
     FROM pg_type WHERE typrelid = 0";
-/// An LSN after all that was decoded so far, which the stream will reach even if the server is idle.
+/// Writes a WAL record and returns its LSN. The stream will reach that LSN even if the server is otherwise idle.
 const MARK_WAL: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::bigint \
     FROM set_config('synchronous_commit', 'local', true)";
 
@@ -189,7 +189,7 @@ impl Stream {
     /// `has_begun`: this task has begun a snapshot in this generation.
     async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
         let server = self.server();
-        // The agent can restart a server that it runs with the settings that streams need.
+        // If the agent runs the server itself, it can restart it with the settings that streams need.
         let is_configurable = self.context.hosting.own().is_some();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {

@@ -1,8 +1,8 @@
 //! Decides whether a stream on an external server can continue, where the provider may have failed over.
 //!
-//! The provider's standby may lack commits that the sink has, and its copy of the slot may be ahead of the sink. The
-//! database records the timeline on which each stream last sent, and on that timeline the slot is trusted. On any
-//! other, only the agent that was sending knows enough to prove that nothing is lost.
+//! The promoted standby may lack commits that the sink has, and its copy of the slot may be ahead of the sink. So the
+//! tenant's database records the timeline on which each stream last sent. While the server is on that timeline, the
+//! slot is trusted. On another timeline, only the agent process that was sending can prove that nothing is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ impl Timelines {
         let (system, timeline) = start.connection.identify().await?;
         let end = slots::flushed_lsn(start.server).await?;
         let recorded = polling::timeline(start.session, start.slot).await?;
-        // A failover raises the epoch by one. A handover to another agent and back raises it by two.
+        // This process's memory counts only if no other agent has sent since. The provider's failover raises the epoch
+        // by one, whereas a handover to another agent and back raises it by two.
         let is_last = |sent: &Sent| {
             start.epoch <= sent.epoch + 1 && recorded == Some(name(&sent.system, sent.timeline))
         };

@@ -107,8 +107,8 @@ impl StepFailure {
         StepFailure::retry("OVERTAKEN", "a newer step of this operation has superseded this one")
     }
 
-    /// The pause before retrying within the attempt, if PostgreSQL is starting, stopping, unreachable or full. `None`:
-    /// the attempt fails, because the error is of another kind or waiting may do harm.
+    /// How long to pause before retrying within the same attempt, if PostgreSQL is starting, stopping, unreachable or
+    /// full. `None`: the attempt fails, because the error has another cause or a retry may do harm.
     fn pause(&self, kind: StepKind) -> Option<Duration> {
         if self.outcome != WireOutcome::Retry {
             return None;
@@ -255,8 +255,8 @@ impl StepExecutor {
         work.await
     }
 
-    /// Probes a tenant with its current login, under its lock. `None` if it has no login or no HBA rules, or a
-    /// move has closed it or not placed it here yet.
+    /// Probes a tenant with its current login, under its lock. Returns `None` if the tenant cannot be probed: it has no
+    /// login or no HBA rules, it is blocked, or it is still moving here.
     pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), Error>> {
         let logins = self.hosting.desired_logins().checksums();
         let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
@@ -291,9 +291,10 @@ impl StepExecutor {
         }
     }
 
-    /// Removes everything of a deleted tenant, as offboarding does, and verifies that, under the tenant's lock. Asks
-    /// the registry again first, since a restored registry may know the tenant. Removes nothing if the tenant has
-    /// objects elsewhere, which would be dropped with its roles.
+    /// Removes everything that is left of a deleted tenant, as offboarding does, and verifies the removal.
+    ///
+    /// It first asks the registry again, since a restored registry may know the tenant. It removes nothing if the
+    /// tenant's roles own objects outside its database, because those would be dropped with the roles.
     pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, Error> {
         let spec = unplaced(tenant, Slot::A);
         let progress = Progress::default();
@@ -361,8 +362,8 @@ impl StepExecutor {
         wait_until_due(order).await;
 
         let lock = kind.lock(order.input.as_ref());
-        // Do not note the tenant for an erasure,
-        // which also runs on groups that merely have access to one of its stores.
+        // An erasure does not show that the tenant is hosted here. It also runs on groups that merely have access to
+        // one of the tenant's backup stores.
         if lock == Lock::Tenant && kind.goal() != Goal::EraseTenant {
             self.ordered.lock().insert(tenant.id.clone(), false);
         }
@@ -391,7 +392,8 @@ impl StepExecutor {
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
-            // Cancel only a step that runs files. Others finish within a minute, so the next attempt waits for them.
+            // Of the steps that lock the tenant, cancel only those that run migration files. The others finish within a
+            // minute, so the next attempt just waits for them.
             () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }

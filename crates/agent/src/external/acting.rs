@@ -1,4 +1,5 @@
-//! Makes this agent the acting one while the registry names it and it holds the group's lock on the server.
+//! Decides whether this agent acts, which means that it changes the external server, and is not just a spare.
+//! It acts while the registry names it as the leader and it holds the group's lock on the server.
 //!
 //! The lock is kept while the registry is unreachable. Once lost, it is retaken only after a new answer from the
 //! registry, because another agent may have been named meanwhile.

@@ -78,7 +78,7 @@ struct Shared {
 }
 
 impl External {
-    /// Its admin sessions open only while this agent acts.
+    /// The server handle for changes. It opens admin sessions only while this agent acts.
     pub fn server(&self) -> &Server {
         &self.0.server
     }

@@ -50,7 +50,7 @@ type State = (String, String, bool, [i64; 5]);
 pub(super) struct Observation {
     pub problem: Option<String>,
     pub health: ServerHealth,
-    /// When the writable server was started. A promoted standby has another start time than the former primary.
+    /// The start time of the writable server, which identifies it. It changes with a restart and with a failover.
     pub incarnation: String,
     pub starts: u32,
     pub major: u32,
@@ -74,7 +74,7 @@ pub(super) struct Monitor {
 
 /// The server has refused the account's password.
 struct Refusal {
-    /// What the source held when it was last read and tried.
+    /// The password that was last read from its file, variable or Vault, and then tried.
     tried: Option<Zeroizing<String>>,
     why: String,
     logins: Backoff,
@@ -104,7 +104,8 @@ impl Monitor {
         }
     }
 
-    /// `has_tenants`: the registry has tenants on this group, so the server must have the group's marks.
+    /// `has_tenants`: the registry has tenants on this group, so the server must have the objects
+    /// that claim it for the group.
     pub(super) async fn check(&mut self, must_log_in: bool, has_tenants: bool) -> Observation {
         let checked = self.try_check(must_log_in, has_tenants).await;
         let problem = checked.err().map(|error| error.to_string());
@@ -183,7 +184,8 @@ impl Monitor {
                     // Use a timeout, because the former session's server may no longer respond.
                     let _ = timeout(PERIOD, former.close()).await;
                 }
-                // Clients get this file, so it is read when a login has just succeeded with it.
+                // Clients get these CA certificates from the registry. Read them now, when a login has
+                // just proved that they work.
                 self.seen.ca_pem = account::ca_pem(&self.settings)?.into();
                 return self.read_state().await;
             }

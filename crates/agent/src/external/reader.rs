@@ -157,7 +157,7 @@ async fn serve(
     let identifier = external.health().system_identifier;
     timeout(TIMEOUT, check_origin(server, &identifier)).await.map_err(silent)??;
     let is_current = timeout(TIMEOUT, is_current(external, server, awaited)).await;
-    // Aurora's replicas share the writer's storage, and refuse the query.
+    // An error counts as current: Aurora's replicas share the writer's storage, and refuse the query.
     let is_current = !matches!(is_current, Ok(Ok(false)));
     while began.elapsed() < LOGIN_EVERY {
         timeout(TIMEOUT, sweep(external, server)).await.map_err(silent)??;

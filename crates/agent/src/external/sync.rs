@@ -16,7 +16,8 @@ use super::External;
 pub(super) const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_millis(500);
-/// The report interval while the registry waits for a confirmation, which clients are waiting for in turn.
+/// The report interval while the registry waits for this agent to confirm an admission change. It is short because a
+/// client's request is waiting too.
 const URGENT_PERIOD: Duration = Duration::from_millis(50);
 /// Consecutive refusals after which this agent counts as removed. One is not proof: a change of policy during a call
 /// gives the same error as a revocation.

@@ -68,7 +68,7 @@ impl Hosting {
         }
     }
 
-    /// On an external server, its admin sessions open only while this agent acts.
+    /// The handle for SQL. On an external server, it opens admin sessions only while this agent is the acting one.
     pub fn server(&self) -> &Server {
         match self {
             Hosting::Own(host) => host.server(),

@@ -25,8 +25,8 @@ impl Hosting {
         }
     }
 
-    /// Drops Reeve's slots of one database, or of all. Their streams go on with a gap event and a new snapshot, and
-    /// their moves fail.
+    /// Drops Reeve's slots of one database, or of all. A change stream that loses its slot continues with a gap event
+    /// and a new snapshot. An online move that loses its slot fails.
     pub async fn drop_slots(&self, database: Option<&str>) -> Result<(), Error> {
         for of_move in slot::list(self.server()).await? {
             if database.is_none_or(|database| of_move.database == database) {
@@ -39,7 +39,8 @@ impl Hosting {
         }
     }
 
-    /// Call before a database is brought back into service, since it may have the publications of a deleted stream.
+    /// Keeps the isolation check from reporting stream objects in this database until they are cleaned up. Call before
+    /// a kept database is brought back into service, since it may have the publications of a deleted stream.
     pub fn expect_streams_in(&self, database: &str) {
         if let Some(registered) = self.streams().registered.lock().as_mut() {
             registered.insert(database.to_owned(), database.to_owned());

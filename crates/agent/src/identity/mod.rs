@@ -258,7 +258,8 @@ impl IdentityFiles {
             return;
         }
         let mut has_failed = false;
-        // Renew only once for each wanted lifetime: when the issuing CA is about to expire, no renewal gives all of it.
+        // The offline lifetime for which a renewal was already tried. It is tried only once: if the issuing CA expires
+        // soon, every new certificate is shorter than wanted, and the agent would renew without end.
         let mut renewed_for = None;
         let mut check = CaCheck::default();
         loop {

@@ -4,9 +4,9 @@
 //! the registry's list ─┬─► reconcile (on the primary): roles and privileges ─► statuses, back to the registry
 //!                      └─► sessions (on every member): ends those of logins that have ended
 //! ```
-//! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
-//! from `TENANT_read` or from the application's group role.
-//! So one wrong grant cannot give both admission and privileges.
+//! A login is a member of two roles. The first is `TENANT_login`, which `pg_hba.conf` admits and which has no
+//! privileges. The second gives the privileges: `TENANT_read`, or the application's group role. So a single wrong
+//! grant cannot give a role both admission and privileges.
 
 mod reconcile;
 mod sessions;

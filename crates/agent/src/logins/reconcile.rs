@@ -31,7 +31,7 @@ const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdesc
 
 struct Reconciler {
     executor: Arc<StepExecutor>,
-    /// Each tenant's reader, and when it was checked.
+    /// Whether each tenant's reader role is ready, and when that was checked.
     readers: BTreeMap<TenantId, (Readiness, Instant)>,
     /// When dropping each role last failed. The role may own a large object in a kept database.
     undroppable: BTreeMap<String, Instant>,
@@ -109,8 +109,8 @@ impl Reconciler {
             let is_closed =
                 (hosting.external()).is_some_and(|external| external.admission().is_frozen(&login.tenant));
             match in_time(self.apply(login, role, is_frozen, is_closed)).await {
-                // Do not report a change of only the warning: an older registry does not store it,
-                // so it would always differ.
+                // Do not compare the warning. An older registry does not store it, so the status would be reported in
+                // every round.
                 Ok(Some(status))
                     if (status.ready, &status.disabled_because)
                         != (login.status.ready, &login.status.disabled_because) =>
@@ -162,7 +162,8 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
-                    // This replaces no warning: an account that can create a read-only login causes no other.
+                    // No warning is lost here: `roles::warning` is empty for an account that can create read-only
+                    // logins.
                     warning = reeve_domain::access::database_login::printable(&found);
                     String::new()
                 }
@@ -214,7 +215,7 @@ async fn prepare_reader(
         return Ok(Readiness::Waiting);
     };
     if !statements.is_empty() {
-        // A migration that changes the same catalog row at the same time would fail.
+        // Take the tenant's lock, because a migration that changed the same catalog row at the same time would fail.
         let granting = server.in_one_transaction(tenant.as_str(), &statements);
         executor.with_tenant_lock_read_only(tenant, granting).await?;
     }

@@ -105,9 +105,10 @@ pub struct RecordStore {
 }
 
 impl RecordStore {
-    /// Opens the records of an agent's folder. A damaged file is deleted, and the registry sends its record again. An
-    /// intact file that fails verification is also sent again, but stays until then: the agent's root may be the wrong
-    /// one.
+    /// Opens the records of an agent's folder.
+    ///
+    /// A damaged file is deleted. An intact file that fails verification is kept, because the agent may trust the wrong
+    /// root certificate. In both cases the registry sends the record again.
     pub fn open(data_dir: &Path, agent: &str, verifier: RecordVerifier) -> Result<RecordStore, Error> {
         let folder = data_dir.join("records");
         let failed = |source| Error::Disk { path: folder.clone(), source };

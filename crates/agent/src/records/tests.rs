@@ -284,7 +284,7 @@ fn an_impossible_revision_is_rejected_and_blocks_no_valid_record() {
     assert_eq!(revisions(&store), [7]);
     drop(store);
 
-    // Such a record that an earlier release saved is ignored, so a valid one can replace it.
+    // An earlier release may have saved a record with such a revision. It is ignored, so a valid one can replace it.
     let body = rmp_serde::to_vec_named(&fixture.record(1, u64::MAX)).unwrap();
     let intact = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     fs::write(fixture.file(1), intact).unwrap();

@@ -9,16 +9,18 @@ use super::alter;
 use crate::credentials::Login;
 use crate::hosting::Hosting;
 
-/// The roles of tenant `$1` that can log in or have a password, except personal logins that expire and the logins
-/// of side databases. `pg_roles` shows asterisks for every role.
+/// The roles of tenant `$1` that can log in or have a password. Personal logins with an expiry and the temporary logins
+/// of side databases are left out. Where `{roles}` is `pg_roles`, every password reads as asterisks and does not count.
 const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM {roles} \
     WHERE left(rolname, 14) = $1 AND oid IN {our_roles} AND (rolcanlogin OR rolpassword <> '********') \
     AND NOT (rolname ~ '_new_[0-9a-f]{16}$' AND rolname IN (SELECT datname FROM pg_database)) \
     AND NOT (rolname ~ '_r[ow][0-9a-f]{12}$' AND coalesce(isfinite(rolvaliduntil), false))";
 
-/// Disables each of the tenant's roles that should not log in. While the tenant has HBA rules, an enabled login of its
-/// services is left alone: only an operator may lock a tenant out. A disabled one still loses its password. No role is
-/// ever enabled here, since an operator may have disabled it to keep an intruder out.
+/// Disables each of the tenant's roles that should not log in.
+///
+/// While the tenant has HBA rules, the roles `_a` and `_b` are left alone if they are enabled: only an operator may
+/// lock a tenant out. If one of them is already disabled, its password is removed. No role is ever enabled here, since
+/// an operator may have disabled it to keep an intruder out.
 pub(super) async fn close(hosting: &Hosting, tenant: &TenantId) -> Result<bool, Error> {
     let wanted = hosting.desired_logins().checksums();
     let is_open = hosting.has_rules(tenant);
@@ -48,7 +50,7 @@ pub(super) async fn set_password(hosting: &Hosting, tenant: &TenantId, login: &L
     enable(hosting, tenant, login).await
 }
 
-/// Lets the login in with the registry's password.
+/// Enables the login, with the registry's password.
 pub(super) async fn enable(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
     let verifier = verifier(&login.password);

@@ -25,8 +25,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs as long as the agent does. `repairs_changed`: also set a password that was changed on the running server, as
-/// the repair of F11 does where the check can read passwords.
+/// Runs as long as the agent does. `repairs_changed`: also reset a password that was changed on the running server.
+/// That stands in for the repair of rule F11, whose check needs an account that can read password verifiers.
 pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_changed: bool) {
     let mut retries: BTreeMap<TenantId, Backoff> = BTreeMap::new();
     loop {
@@ -65,7 +65,7 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
         if !hosting.has_rules(tenant) || !super::is_ours(hosting.server(), tenant).await? {
             return Ok(false);
         }
-        // A rotation that is under way replaces the other login's password itself.
+        // Leave the inactive login alone during a rotation, which replaces that login's password itself.
         let closes_other = how == BrokenLogin::Lost && {
             let has_next = executor.credentials.has_next(tenant).await;
             !has_next.map_err(|error| Error::retry("CREDENTIAL", error))?
@@ -73,13 +73,14 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
         let fetched = executor.credentials.fetch(tenant, CredentialSelector::InForce).await;
         let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
         if closes_other {
-            // Disable the other login, which the lost rotation had retired, perhaps because its password had leaked.
+            // The lost rotation had retired the other login, perhaps because its password had leaked. Disable it again.
             let former = login.slot.other().ending();
             hosting.desired_logins().revoke(tenant, former)?;
             steps::disable_login(hosting, &Ident::role(tenant, former)).await?;
         }
         if how == BrokenLogin::Lost {
-            // End this login's sessions too: after two lost rotations, they were opened with a retired password.
+            // End this login's sessions too. If two rotations were lost, those sessions were opened with a retired
+            // password.
             steps::disable_login(hosting, &Ident::role(tenant, login.slot.ending())).await?;
         }
         logins::enable(hosting, tenant, &login).await

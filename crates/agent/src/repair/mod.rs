@@ -28,17 +28,17 @@ pub use crate::config::REPAIRABLE;
 /// The shared databases and the agent's role, none of which should have settings of its own.
 const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_agent"];
 
-/// The roles and databases in `$1` that have settings, and with `$2` also `ALTER ROLE ALL`. Skips the allowed roles
-/// `$3` other than the agent's, and a superuser's `log_statement=all`.
+/// Lists the roles and databases in `$1` that have settings. If `$2` is true, also lists `ALTER ROLE ALL`. Skips a
+/// superuser's `log_statement=all`, and the allowed roles in `$3` except the agent's own.
 const WITH_SETTINGS: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
     AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}') \
     AND CASE s.setrole WHEN 0 THEN s.setdatabase = 0 OR s.setdatabase IN {our_databases} ELSE s.setrole IN {our_roles} END";
-/// Terminates the tenant's sessions in other databases, other roles' sessions in its database, and its sessions without
-/// TLS or from a forbidden address. A side database's own login may stay in it. `$1`: the tenant. `$2`: exempt roles.
-/// `$3`: the allowed address ranges.
+/// Terminates the tenant's sessions in other databases, other roles' sessions in the tenant's database, and the
+/// tenant's sessions without TLS or from a forbidden address. The temporary login of a side database (`_new_`) may stay
+/// in that database. `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
 const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND NOT coalesce(a.usename = a.datname AND a.datname ~ '_new_[0-9a-f]{16}$' AND (a.client_addr IS NULL OR s.ssl), false) \
@@ -54,8 +54,8 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
     AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
-/// On a shared server: terminates foreign sessions in Reeve's database `$1`, and the sessions of tenant `$1` that are
-/// in another database or, with `$4`, lack TLS. `$2`: exempt roles. `$3`: exempt databases.
+/// For a shared server. Terminates other roles' sessions in Reeve's database `$1`. Also terminates the sessions of
+/// tenant `$1` in other databases, and, if `$4` is true, those without TLS. `$2`: exempt roles. `$3`: exempt databases.
 const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \

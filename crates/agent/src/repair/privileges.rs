@@ -117,8 +117,8 @@ pub(super) async fn revoke(
     }
     let server = hosting.server();
     if server.is_shared() {
-        // Run them directly: the usual scripts refuse to name another cluster's tenant,
-        // but these statements change only Reeve's own database.
+        // Run the statements directly. `in_one_transaction` refuses a script that names another cluster's tenant, as a
+        // grantee here may be. That is safe, because these statements change only Reeve's own database.
         let script = format!("SET LOCAL lock_timeout = '1500ms'; {}", statements.join("; "));
         sqlx::raw_sql(sqlx::AssertSqlSafe(script)).execute(server).await?;
     } else {

@@ -34,7 +34,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
-    // The archive may hold the database while it was still empty, before its migration or the swap of a loaded one.
+    // The archive may end while the database was still empty: before its first migration, or before a loaded database
+    // replaced it.
     let (schema_version, schema_checksum) =
         reeve_database::backup::schema_of(hosting.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {

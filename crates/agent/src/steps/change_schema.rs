@@ -39,7 +39,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 /// Ends the file that was running, cleans up after it, and reports the database's version. It reverts no version.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
-        // The attempt failed for the same reason, and ran nothing.
+        // A permanent error stopped the forward attempt too, before it ran anything.
         Err(error) if error.is_permanent() => {
             Ok(Outcome::AlreadyTrue(Proof::of(format!("nothing was read: {error}"))))
         }
@@ -98,8 +98,8 @@ impl Migrator<'_> {
             Ok(false) => self.report(false).await,
             Ok(true) => self.complete().await,
             Err(error) if error.is_permanent() => Err(self.mark_half_applied(error).await),
-            // Change the code so that the failure counts as an attempt. A lost connection normally does not, so a file
-            // that crashes the server would be retried for ever.
+            // Use an error code that counts towards the step's limit of attempts. A lost connection normally does not
+            // count, so a file that crashes the server would be retried for ever.
             Err(error) => Err(Error::retry("STEP_FAILED", error)),
         }
     }
@@ -111,7 +111,8 @@ impl Migrator<'_> {
             match audited_tables::settle(hosting.server(), self.session(), &channel.setup, is_newest).await {
                 Ok(warnings) => warnings,
                 Err(error) if self.order.current_version == self.order.target_version => return Err(error),
-                // Report the new version before this error. The next attempt then only has to mark the audited tables.
+                // Report the new version instead of this error. The next attempt then only has to mark the audited
+                // tables.
                 Err(_) => return self.report(false).await,
             };
         Ok(match self.report(true).await? {
@@ -128,8 +129,8 @@ impl Migrator<'_> {
         self.report(false).await
     }
 
-    /// Takes the next action, and returns whether the target is reached. After changing the version it does nothing
-    /// else that could fail, so a failure never hides a new version from the registry.
+    /// Takes the next action, and returns whether the target is reached. A change of version is always the last thing
+    /// that it does. Otherwise a later failure could hide the new version from the registry.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
@@ -272,8 +273,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Applies repeatable files. They are written for the newest version,
-    /// so at an earlier one only those that fit are applied.
+    /// Applies repeatable files. They are written for the newest version, so at an earlier version a file that needs a
+    /// later one is skipped.
     async fn apply_repeatables(&mut self, pending: &[&Migration]) -> Result<(), Error> {
         self.prepare_extensions(pending).await?;
         let is_newest = self.order.target_version as usize == self.channel.versions.len();

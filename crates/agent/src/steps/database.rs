@@ -16,7 +16,7 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     if let Some(external) = hosting.external() {
         external.admission().forget_swap(&tenant.id);
     }
-    // With standbys, admit the dump role now: a standby that takes the first backup cannot do that itself.
+    // If there are standbys, let the dump role connect now. A standby may take the first backup, and cannot grant that.
     let warnings = provision::create_database(hosting.server(), tenant, hosting.has_standbys()).await?;
     let proof = Proof::of("database: created, closed to PUBLIC, default privileges set");
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
@@ -27,7 +27,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     remove(context, false).await
 }
 
-/// The same for an undo, but keeps any database that was retired here when the tenant moved away earlier.
+/// Like `drop`, but keeps any database that was left here when the tenant moved away earlier.
 pub(super) async fn undo_create(context: &Context<'_>) -> StepResult {
     remove(context, true).await
 }

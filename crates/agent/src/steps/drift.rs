@@ -95,8 +95,8 @@ async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) 
     if shadow.hosting.own().is_some() {
         hba::open(shadow).await?;
     }
-    // Make a failure retryable: in a group with standbys,
-    // a change of the registry's allowlists removes the shadow's HBA rule.
+    // Make a failure retryable. In a group with standbys, a new allowlist from the registry can remove the shadow's
+    // HBA rule, which the next attempt adds again.
     let opened = migrator::open(shadow.hosting.server(), &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
     let result = apply(shadow, &mut session, channel, order).await;

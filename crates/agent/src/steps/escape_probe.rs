@@ -125,7 +125,8 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
 
 fn on_shared_server(server: &Server) -> Vec<String> {
     let mut all = ON_SHARED_SERVER.to_vec();
-    // Without this capability `PUBLIC` keeps both privileges. That is safe: neither reaches outside the database.
+    // Without this capability, the account cannot revoke large objects and PL/pgSQL from `PUBLIC`. That is safe,
+    // since neither reaches outside the database.
     if server.capabilities().has(Capability::BuiltInPrivileges) {
         all.extend([CREATE_LARGE_OBJECT, USE_PLPGSQL]);
     }

@@ -61,7 +61,7 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// Whether the new allowlist allows the sessions, their client network, and their number.
+/// One client network: whether the new allowlist allows it, its address range, and its number of sessions.
 type SessionsByNetwork = (bool, String, i64);
 
 /// `$1`: the tenant's logins. `$2`: the allowed address ranges. `$3`: the `application_name` of the agent's probes.
@@ -139,7 +139,7 @@ async fn end_forbidden_sessions(host: &Host, tenant: &TenantSpec) -> Result<u64,
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     let had_rules = hosting.has_rules(&tenant.id);
-    // Disable the logins and terminate the sessions even if this fails. Its error is returned afterwards.
+    // Keep the result for later: the logins must be disabled and the sessions terminated even if this removal fails.
     let (what, removed) = match hosting {
         Hosting::Own(host) => ("HBA rules: removed", host.hba().set_allowlist(&tenant.id, None).await),
         Hosting::External(external) => ("CONNECT: revoked", external.admission().close(&tenant.id).await),

@@ -193,7 +193,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
         Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
-        // `AnyMember`, because it closes the server for a moment, which would cancel a step that needs the primary.
+        // Closing the server for a moment ends `Mode::Primary`, which would cancel this step if it were `Primary`.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),

@@ -1,7 +1,7 @@
 //! The step `maintain`: vacuums, analyzes or reindexes a tenant's database.
 //!
-//! A concurrent reindex takes two attempts. The first returns the indexes that are invalid already, and the registry
-//! stores them. So any later attempt, on any agent, can tell which invalid copies are this operation's.
+//! A concurrent reindex takes two attempts. The first only lists the indexes that are already invalid, and the registry
+//! stores that list. Any later attempt, on any agent, can then tell which invalid indexes this operation left behind.
 
 use reeve_database::Error;
 use reeve_database::maintenance::{self, Maintenance, catalogs};
@@ -32,7 +32,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
 }
 
-/// Ends the statement that was running, and drops the invalid indexes that it left, or names those that are in use.
+/// Ends the running statement, and drops the invalid indexes that it left. Any that are in use are named in a warning.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     let maintenance = maintenance(context)?;
     if maintenance.job.invalid_before.is_none() {
@@ -81,8 +81,8 @@ async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     }
 }
 
-/// Changes the error's code so that the failure counts as an attempt. A lost connection normally does not, so a table
-/// that crashes the server would be retried for ever.
+/// Gives the error a code that counts towards the step's limit of attempts. A lost connection normally does not count,
+/// so a table that crashes the server would be retried for ever.
 fn count_attempt(error: Error) -> Error {
     match error.is_permanent() {
         true => error,

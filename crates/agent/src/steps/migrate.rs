@@ -100,9 +100,9 @@ async fn apply_versions(
         return Ok(None);
     }
     let applied = ledger.versions(&channel.versions)?;
-    // A rollback may have lowered the target since an earlier attempt.
+    // Start over in two cases. A rollback may have lowered the target below what an earlier attempt applied.
+    // Or the channel has a template for a newer version, and a template loads only into an empty database.
     let highest = applied.highest() as usize;
-    // Or a version was added since, and its template loads only into an empty database.
     if highest > target || (channel.templates.is_some() && (1..target).contains(&highest)) {
         return Ok(None);
     }
@@ -154,7 +154,8 @@ async fn apply_seeds(
     Ok(progress)
 }
 
-/// Seeds and repeatable files are written for the newest version. At an earlier one, those that fit are applied.
+/// Applies seeds or repeatable files. They are written for the newest version, so at an earlier version a file that
+/// needs a later one is skipped.
 pub(super) async fn apply_unversioned(
     runner: &mut Runner<'_>,
     ledger: &Ledger,

@@ -172,8 +172,8 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::Maintain => Box::pin(maintain::undo(context)),
         Goal::PublishChanges => Box::pin(online::publish::undo(context)),
         Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // Other undos do the work: that of `load_database` drops the copy and its login, and that of `create_database`
-        // drops a copy that was already swapped in.
+        // These need no undo of their own. Undoing `load_database` drops the copy and its login, and undoing
+        // `create_database` drops a copy that was already swapped in.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }

@@ -1,7 +1,7 @@
 //! Passes a client's sessions to PostgreSQL, as one role in one database only.
 //!
-//! On its socket PostgreSQL trusts the agent's OS user with the superuser role. So a client's startup message is never
-//! forwarded: the relay writes its own, which names no other role and no other database.
+//! Over the Unix socket, PostgreSQL lets the agent's OS user log in as the superuser without a password. A client could
+//! use that by naming the superuser. So a client's startup message is never forwarded: the relay writes its own.
 
 use std::io;
 use std::sync::Arc;

@@ -32,15 +32,16 @@ const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN p
 const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
     lo_truncate64(integer, bigint), lo_unlink(oid)";
 
-/// The defaults of a frozen login. No table can be created in `pg_global`, which stops
-/// `EXPLAIN ANALYZE CREATE TABLE AS`: it fires no event trigger.
+/// The default settings of a frozen login. `EXPLAIN ANALYZE CREATE TABLE AS` fires no event trigger, so it is stopped
+/// by the default tablespace instead: no table can be created in `pg_global`.
 const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_tablespace", "pg_global")];
 
 /// Counts the sessions of the logins `$1` that began before `$2`, and ends the idle ones, or all of them if `$3`.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
-/// The same for the transactions of all roles of the tenant `$1`, in its database.
+/// Like `END_EARLIER`, but for the transactions of all roles of the tenant `$1` in its database.
+/// It ends them only if `$3`.
 const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
 
@@ -82,8 +83,9 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 ///
 /// From here on, the source refuses to advance sequences, so the target never repeats one of its values.
 ///
-/// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where
-/// a function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
+/// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. A
+/// login could run it through a `SECURITY DEFINER` function. So if the tenant has such a function, its logins cannot
+/// connect from here until the switch, or until `unfreeze`.
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
@@ -101,7 +103,8 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
         set_connection_limit(hosting, tenant, 0).await?;
         end_earlier_sessions(hosting, tenant).await?;
     }
-    // PostgreSQL checks the privilege to call `nextval` when a statement starts, or once in a transaction.
+    // End earlier transactions, which may still call `nextval`: PostgreSQL checks that privilege only when a statement
+    // starts, or once in a transaction.
     end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
     let changes = freeze::changes(&mut session).await?;
     if !changes.is_empty() {
@@ -174,7 +177,8 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
     [RoleSuffix::A, RoleSuffix::B].map(|suffix| Ident::role(tenant, suffix))
 }
 
-/// Keeps the database under another name, and makes all kept ones independent of the tenant's roles.
+/// Renames the database and keeps it. Also removes the tenant's roles from all its kept databases, so that the roles
+/// can be dropped.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {

@@ -28,12 +28,12 @@ const CHANGED_MEANWHILE: &str = "XX000";
 /// The SQLSTATEs of a wrong password, and of a role that may not log in.
 const LOGIN_REFUSED: [&str; 2] = ["28P01", NOT_ADMITTED];
 const NOT_ADMITTED: &str = "28000";
-/// How often the active login's password is reset if a session keeps changing it.
+/// How many times the active login's password is reset if a session keeps changing it.
 const RESETS_MAX: u32 = 3;
 
 /// Terminates all sessions of the role `$1`.
 const END_ALL: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-/// Terminates only its sessions that are altering a role, which no ordinary application does.
+/// Terminates only those sessions of the role `$1` that are altering a role, which no ordinary application does.
 const END_ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a WHERE a.usename = $1 AND a.pid IN ( \
     SELECT l.pid FROM pg_locks l WHERE l.relation = 'pg_authid'::regclass AND l.mode = 'RowExclusiveLock')";
 
@@ -135,7 +135,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     }
     hosting.desired_logins().revoke(&tenant.id, slot.ending())?;
     let ended = disable(hosting, &role).await?;
-    // Disable a leaked login first, even if the new one does not work.
+    // After a leak, this check comes last, so that the leaked login is disabled even if the new one does not work.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
         ensure_password(hosting, tenant, in_use).await?;
     }
@@ -170,8 +170,10 @@ pub(crate) async fn disable(hosting: &Hosting, role: &Ident) -> Result<u64, Erro
     Ok(ended)
 }
 
-/// Verifies the active login's password, and resets it if one of its sessions has changed it. Succeeds even if the
-/// password keeps changing: that locks out only the tenant itself, and must not keep the former login enabled.
+/// Verifies the active login's password, and resets it if one of the tenant's sessions has changed it.
+///
+/// It succeeds even if the password keeps changing. That locks out only the tenant itself, whereas a failure here would
+/// leave the former login enabled.
 async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
@@ -229,7 +231,8 @@ async fn has_saved_verifier(hosting: &Hosting, role: &Ident) -> Result<Option<bo
     Ok(Some(same == 1))
 }
 
-/// Verifies that only the active login can log in. If the account can read verifiers, also that only it has a password.
+/// Verifies that only the active login can log in. If the account can read verifiers, it also verifies that the other
+/// login has no password.
 async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(hosting.server().fill(

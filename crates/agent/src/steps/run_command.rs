@@ -47,7 +47,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
     }
     create_extensions(context, &order.extensions).await?;
-    // The version's template shows which extensions the command needs.
+    // The target version's template, a dump of its schema, shows which extensions the command needs.
     let template = Vec::from_iter(channel.templates.as_ref().and_then(|templates| templates.at(target)));
     extensions::prepare(
         context.hosting.server(),
@@ -63,7 +63,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let connection = accepted.map_err(|error| Error::permanent(NO_RUNNER, error))?;
     connection.get_ref().0.set_nodelay(true)?;
     match migrate(context, order, &channel, Tunnel::new(connection)).await {
-        // Change the code so that the failure counts as an attempt. Otherwise the command could be rerun for ever.
+        // Use an error code that counts towards the step's limit of attempts, or the command could be rerun for ever.
         Err(error) if !error.is_permanent() => Err(Error::retry("STEP_FAILED", error)),
         result => result.map(Outcome::Done),
     }
@@ -189,7 +189,8 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
     Ok(())
 }
 
-/// Opening the role also changes its password and ends its other sessions.
+/// Refreshes the grants as the migration role. Logging in also changes that role's password and ends its other
+/// sessions, which locks the command out.
 async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let mut session = migrator::open(hosting.server(), tenant).await?;

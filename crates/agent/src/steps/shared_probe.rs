@@ -39,7 +39,7 @@ pub(super) async fn run(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof))
 }
 
-/// The positive control. A blocked tenant's refusal shows that its password is right.
+/// The positive control. A blocked tenant passes too: PostgreSQL refuses it only after it has accepted the password.
 async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     match probe::check_login(context).await {
         Err(error) if error.code() == BLOCKED => {

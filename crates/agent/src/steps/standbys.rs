@@ -3,8 +3,8 @@
 //! ```text
 //! commit ─► read the WAL's end ─► each streaming standby has replayed up to there, or is named in the result
 //! ```
-//! It does not cover cascading standbys, which the primary cannot see, or open sessions on a standby. A member's own
-//! agent terminates those.
+//! It does not cover cascading standbys, which the primary cannot see. Nor does it end open sessions on a standby: on a
+//! member of the group, that member's own agent terminates them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,9 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a member. One that takes longer is dead, remote or being cloned, and replays the change later.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For each streaming standby: its name, a label with its address, whether it has replayed up to `$1`, and whether its
-/// role is `$2`. Skips base backups, logical subscribers, and WAL receivers that report no replay position within ten
-/// seconds.
+/// For each streaming standby: its name, a label with its address, whether it has replayed up to `$1`, and whether it
+/// logged in as `$2`. Skips base backups, logical subscribers, and WAL receivers that have reported no replay position
+/// after ten seconds.
 const STREAMING: &str = "SELECT r.application_name, \
     r.application_name || coalesce(' at ' || host(r.client_addr), ''), coalesce(r.replay_lsn >= $1::pg_lsn, false), \
     coalesce(r.usename = $2, false) \

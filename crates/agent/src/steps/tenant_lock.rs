@@ -20,7 +20,7 @@ impl TenantLock {
         self.mutex.try_lock().is_err() && !self.read_only.load(Ordering::Relaxed)
     }
 
-    /// Runs `work` as a step of the tenant would run.
+    /// Runs `work` under the lock, and counts it as a change to the tenant, like a step.
     pub(super) async fn change<T>(&self, work: impl Future<Output = T>) -> T {
         let _guard = self.mutex.lock().await;
         let _end = StepEndGuard(self);

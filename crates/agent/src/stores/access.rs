@@ -1,4 +1,4 @@
-//! Opens a backup's store and key, with what the registry gives to an agent that has an open step for them.
+//! Opens a backup's store and key. The registry gives the credentials only to an agent whose current step needs them.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use reeve_storage::backup::{Expected, Repository, both_failed, create_key, missi
 use reeve_storage::store::{Reason, Store, StoreError};
 use zeroize::Zeroizing;
 
-/// How long a store that has a copy may take to return a key.
+/// How long to wait for a store to return a key before falling back to the store's copy.
 const FIRST_STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The store of a backup, and its copy. Also checks the backup's ids, which become paths.

@@ -70,7 +70,7 @@ impl Check {
         }
         store.put_text(&self.marker(), "").await.map_err(why)?;
         let seen = store.list_below(&self.markers()).await.map_err(why)?;
-        // A file server may add names of its own.
+        // Ignore names that are not members': a file server may add files of its own.
         let seen = seen.into_iter().filter(|name| reeve_domain::values::Name::parse(name).is_ok());
         report.seen = seen.collect();
         for other in &report.seen {

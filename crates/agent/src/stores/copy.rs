@@ -182,7 +182,7 @@ async fn copy_backup(
     let Some(wrapped) = read_key(&original, tenant).await? else {
         return Err(missing_key(&original, tenant, id).await);
     };
-    // The key is copied only after it has been decrypted, and never replaces another.
+    // Decrypt the key first, so that a damaged one is never copied. A key that the copy already has is kept.
     let from = access::unlock(api, original, tenant, wrapped.clone()).await?;
     let wrapped = create_key(copy, tenant, &wrapped).await?;
     let to = access::unlock(api, copy.clone(), tenant, wrapped).await?;

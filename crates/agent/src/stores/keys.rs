@@ -1,4 +1,4 @@
-//! Writes the current key ring to a store, and replaces each tenant's key object with one under that ring.
+//! Writes the current key ring to a store, and re-encrypts each tenant's backup key in that store under the ring.
 //!
 //! The registry does the encryption, so the agent sees no key. Every object is replaced in one write and can be read by
 //! itself, so the work may stop anywhere.

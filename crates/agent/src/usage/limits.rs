@@ -15,7 +15,8 @@ use tracing::{debug, info, warn};
 use super::LatestOrders;
 use crate::executor::StepExecutor;
 
-/// How often a block is applied again: a migration may have added tables, or dropped or disabled a trigger.
+/// How often the triggers that block growth beyond a quota are installed again. A migration may have added tables, or
+/// dropped or disabled a trigger.
 const BLOCK_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const DROP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -77,7 +77,8 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
     Ok(())
 }
 
-/// Stops publishing if a table has lost its key, so that it stays writable. The follower may not notice for hours.
+/// Stops the move's publication if a table has lost its key, because PostgreSQL refuses updates to such a published
+/// table. The step `follow_changes` may not notice for hours.
 async fn keep_writable(server: &Server, slot: &Slot) {
     let (Ok(tenant), true) = (TenantId::parse(&slot.database), source::is_name(&slot.name)) else {
         return;
@@ -90,7 +91,7 @@ async fn keep_writable(server: &Server, slot: &Slot) {
 }
 
 fn reason_to_drop(slot: &Slot, disk: Option<&Disk>) -> Option<&'static str> {
-    // A little before the disk counts as low.
+    // Act a little before the disk counts as low.
     let is_tight = |disk: &Disk| disk.size_bytes > 0 && disk.free_bytes < disk.min_free_bytes / 4 * 5;
     if slot.is_on_standby {
         Some("this member is a standby")
@@ -118,8 +119,8 @@ struct Sweeper {
     hosting: Hosting,
     data_dir: PathBuf,
     open: watch::Receiver<Option<OpenMoves>>,
-    /// The OIDs of each database's publications, and the moves among them.
-    /// A database is reread only when its OIDs change.
+    /// For each database: the OIDs of its publications, and the names of those that belong to moves.
+    /// The names are read again only when the OIDs change.
     publications: BTreeMap<TenantId, (Vec<i64>, Vec<String>)>,
 }
 

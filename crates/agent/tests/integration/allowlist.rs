@@ -52,7 +52,8 @@ pub async fn elsewhere(to: u16) -> u16 {
     port
 }
 
-/// The same proxy for one client. It forwards `messages` of its messages, and then waits twice at the barrier.
+/// Like [`elsewhere`], but for one client. After forwarding `messages` of the client's messages, it pauses until the
+/// test has passed the barrier twice.
 async fn pausing_proxy(to: u16, messages: usize, barrier: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -242,7 +243,7 @@ async fn the_address_of_a_listen_name_is_always_allowed() {
         let test = "the_address_of_a_listen_name_is_always_allowed";
         return fixture::not_played(test, "this machine has no address but the loopback's");
     };
-    // Joining the last two numbers makes the address go through name resolution.
+    // `a.b.N` is not parsed as an IP address, so it counts as a host name. The resolver maps it to the same address.
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
     let bench = TestInstance::set(|settings| settings.listen = name).await;
@@ -304,7 +305,7 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     let file = bench.settings.state_dir.join("doors.json");
     std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
     std::fs::write(file, serde_json::to_vec(&allowlists).unwrap()).unwrap();
-    // Without this file, only the tenants that pg_hba.conf already admits would be admitted.
+    // Without `admission.json`, the agent would block every tenant that the existing pg_hba.conf does not admit.
     let access = r#"{"format": 1, "blocked": {"all": false, "tenants": []}, "follows_registry": false}"#;
     std::fs::write(bench.settings.state_dir.join("admission.json"), access).unwrap();
     let last = TenantId::from_random(TENANTS);

@@ -129,7 +129,7 @@ impl Audited {
         records
     }
 
-    /// The same, as "kind|action|statement".
+    /// Like `records`, but each as "kind|action|statement".
     async fn summary(&mut self) -> Vec<String> {
         let records = self.records().await.into_iter();
         records.map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement)).collect()
@@ -181,7 +181,7 @@ async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
     an_application_cannot_forge(&mut audited).await;
     people_are_recorded(&mut audited, true).await;
 
-    // PostgreSQL finds a damaged copy of the library first.
+    // Put a damaged copy of the library first in PostgreSQL's search path.
     let libraries = audited.bench.settings.socket_dir.clone();
     fs::write(libraries.join("pgaudit.so"), "damaged").unwrap();
     let path = format!("ALTER SYSTEM SET dynamic_library_path = '{}:$libdir'", libraries.display());
@@ -382,7 +382,7 @@ async fn tampering_is_recorded(audited: &mut Audited) {
         found.sort();
         expected.sort();
         assert_eq!(found, expected, "{statements:?}");
-        // A logged statement explains changes until the next comparison has begun.
+        // Run one more comparison, so that this case's statements cannot explain the next case's changes.
         assert_eq!(audited.problems().await, [""; 0], "{statements:?}");
     }
 

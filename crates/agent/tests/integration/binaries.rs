@@ -89,7 +89,7 @@ async fn the_agent_logs_its_lifecycle_and_backs_off_without_a_quorum() -> Result
     ];
     logs(agent, &first_start).await?;
 
-    // The agent is paused so that the port can be taken before the restart.
+    // Pause the agent, so that the test can occupy PostgreSQL's port before the agent restarts PostgreSQL.
     agent.pause();
     let postgres = agent.postgres();
     postgres.kill9()?;
@@ -105,7 +105,7 @@ async fn the_agent_logs_its_lifecycle_and_backs_off_without_a_quorum() -> Result
     for node in &fleet.nodes()[..2] {
         node.kill9()?;
     }
-    // The remaining node accepts each session, which must not reset the pause.
+    // The remaining node accepts each session and then ends it. That must not reset the agent's backoff.
     until("the longest pause between reconnects", TIMEOUT, async || {
         let log = fs::read_to_string(agent.log())?;
         let lines: Vec<&str> = log.lines().filter(|line| line.contains("the registry")).collect();

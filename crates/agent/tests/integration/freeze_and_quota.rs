@@ -1,5 +1,5 @@
-//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave behind, and how those
-//! installed by earlier releases are handled.
+//! Tests, on a real PostgreSQL, the triggers that freeze a database for a move or block its growth beyond a quota:
+//! what they refuse, what they leave behind, and how triggers from earlier releases are handled.
 
 use std::io::{Seek, Write};
 
@@ -145,7 +145,7 @@ async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(
 
 async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
-    // As after a migration.
+    // Grant what a migration would, so that the login can call `setval`.
     let grant = format!("GRANT UPDATE ON SEQUENCE note_id_seq TO {}", rig.database());
     rig.case.as_owner(&grant).await;
     for change in [NEXTVAL, "SELECT setval('note_id_seq', 50, false)"] {
@@ -208,7 +208,7 @@ async fn a_block_stops_growth_through_upgrades_and_migrations() {
 async fn a_block_of_a_release_is_converted_or_removed(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
-    // With `was_blocked`, an agent of 0.2 has become the primary after this release blocked the tenant.
+    // With `was_blocked`, this release blocks the tenant first, and then an agent of release 0.2 becomes the primary.
     for (block, was_blocked, change, code) in [
         (QUOTA_0_2, false, Change::Allow, ""),
         (QUOTA_0_2, false, Change::Block, OVER_QUOTA),

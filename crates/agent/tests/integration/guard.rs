@@ -66,7 +66,7 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     })
     .await?;
 
-    // The next agent finds it, and inherits the deadline.
+    // The next agent finds the running guard, and inherits the deadline.
     let running = guards(folder.path());
     drop(first);
     let second = start(folder.path(), &instance)?;

@@ -76,12 +76,12 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
 
     initdb(&bench, data, "postgres").await;
     assert_refused(&settings, "that this agent did not create. Nothing was changed").await;
-    // The last release left its certificate here, and the owner has restored the configuration.
+    // The last release left its certificate in this foreign instance, whose owner has restored its configuration.
     fs::write(data.join("reeve_server.crt"), "").unwrap();
     assert_refused(&settings, "that this agent did not create").await;
     fs::remove_dir_all(data).unwrap();
 
-    // A first start that ended during initdb, and one that ended right after it.
+    // Simulate a first start that ended during initdb, and then one that ended right after it.
     initdb(&bench, data, "ctl_agent").await;
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;

@@ -16,7 +16,8 @@ use crate::fixture::{TestInstance, TestTenant};
 const UNLIMITED: u64 = u64::MAX;
 const PAGE: u64 = 8192;
 
-/// `trap` fails whenever it is called after the index was built. The table `wide` is checked in two ranges.
+/// The function `trap` is redefined to fail after its indexes are built, so a check that calls it fails.
+/// The table `wide` is large enough to be checked in two ranges.
 const SCHEMA: &str = "
     CREATE TABLE public.note (id int PRIMARY KEY, body text, tags int[]);
     INSERT INTO public.note SELECT i, 'secret ' || i, ARRAY[i] FROM generate_series(1, 5000) i;
@@ -155,7 +156,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
         one.run("DROP TABLE public.cut").await;
     }
 
-    // It reads everything twice: the files, and with amcheck.
+    // The check reads everything twice: once from the files, and once with amcheck.
     let size: u64 = one.text("SELECT pg_database_size(current_database())::text").await.parse().unwrap();
     let began = Instant::now();
     check(&one.bench.host, &one.database, size / 2).await;

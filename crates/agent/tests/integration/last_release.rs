@@ -74,7 +74,8 @@ fn stored_records_are_verified_and_read() {
 #[tokio::test]
 async fn stored_hba_rules_and_logins_are_loaded() {
     let dir = unpack();
-    // The archive has no data directory, and an agent whose files list tenants refuses to create one.
+    // Borrow a test instance's data directory. The archive has none, and an agent whose files list
+    // tenants refuses to create one.
     let bench = TestInstance::new().await;
     let mut settings = bench.settings.clone();
     settings.state_dir = dir.path().join("agent/doors");

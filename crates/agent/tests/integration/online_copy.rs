@@ -91,7 +91,7 @@ async fn a_copy_is_written_with_a_certificate_and_swapped_with_the_sources_views
         run(&mut admin, &undo.replace("{}", &name)).await;
     }
 
-    // The first attempt stops while the view has another query, because these rows violate its index.
+    // The first attempt fails while the view's query is temporarily replaced, because these rows violate its index.
     let finish = Input::FinishCopy(FinishCopy {
         database: name.clone(),
         keep_as: format!("{tenant}_old_0123456789abcdef"),

@@ -409,7 +409,7 @@ async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    // Send a verifier, as psql's `\password` does, because PostgreSQL's raw log keeps the statement.
+    // Send a verifier, as psql's `\password` does. PostgreSQL logs the statement, which would reveal a plain password.
     let same = postgres_protocol::password::scram_sha_256(former.password.as_bytes());
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
     let alterers: Vec<_> =

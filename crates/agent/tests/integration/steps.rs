@@ -439,7 +439,8 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         neighbour.forward(step).await.unwrap();
     }
-    // The neighbour's open transactions cannot block it either, though they lock the tenant's database and roles.
+    // The neighbour's open transactions cannot block the removal either, though they lock the
+    // tenant's database and roles.
     let (database, login) = (&gone.tenant.id, &neighbour.login.password);
     let mut holders = Vec::new();
     for names in [

@@ -267,7 +267,7 @@ async fn a_step_waits_within_its_timeout_for_a_server_that_is_down_or_full() {
     assert_eq!(done.proof[0], format!("attempt 1 failed: {away}"));
     assert_eq!(roles_of(&bench, &case).await, 5);
 
-    // The same when all connections are in use, including those reserved for the agent.
+    // A step also waits while all connections are in use, including those reserved for the agent.
     let mut sessions = vec![bench.host.server().control("postgres").await.unwrap()];
     let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
     let mut watchdogs = 0_i64;

@@ -1,7 +1,7 @@
 //! Finds the size of request that an HTTP sink accepts.
 //!
-//! The limit halves when a request is too large. A larger size is tried after some successes, and more rarely each time
-//! that fails, so an outage does not leave a stream slow and a real limit costs few requests.
+//! The limit halves when a request is too large. After some successes a larger size is tried, so an outage does not
+//! leave a stream slow. Each failed try makes the next one rarer, so a real limit costs few requests.
 
 /// The initial and the largest number of successful requests at the limit before a larger size is tried.
 const GROW_AFTER_MIN: u32 = 4;
@@ -59,7 +59,8 @@ impl BatchSize {
         (self.limit, self.successes) = (proven.unwrap_or(bytes / 2), 0);
     }
 
-    /// Records a failure that the size may have caused. The first retry is unchanged, so it has the same id.
+    /// Records a failure that the size may have caused. Only a second failure in a row lowers the limit, so the first
+    /// retry is the same request with the same id.
     pub(super) fn failed(&mut self, bytes: usize) {
         if std::mem::replace(&mut self.has_failed, true) {
             self.too_large(bytes);

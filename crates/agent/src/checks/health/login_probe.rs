@@ -27,8 +27,10 @@ pub(super) struct LoginSuccess {
     pub schema_version: Option<u32>,
 }
 
-/// Whether the tenant has admission rules and an enabled login. On an external server only the rules count: its list
-/// of logins comes from the catalog, and so lacks a login that a failover has lost.
+/// Whether the tenant should be probed: it has admission rules and an enabled login.
+///
+/// On an external server the rules alone are enough. There `logins` comes from the catalog, so it lacks a login that a
+/// failover has lost, and the probe must detect exactly that loss.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);
@@ -86,7 +88,8 @@ async fn try_once(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result
     in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "the login probe timed out")))
 }
 
-/// The schema version in the tenant's ledger, read with its own login. The tenant may have locked or edited that table.
+/// The schema version in `_reeve.schema_migrations`, read with the tenant's own login. `None` on any error, since the
+/// tenant may have locked or edited that table.
 async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     let found: Result<Option<i32>, _> = sqlx::query_scalar(
         "SELECT max(number) FROM (SELECT number::int, row_number() OVER (ORDER BY number::int) AS place \

@@ -255,7 +255,7 @@ impl HealthChecker {
         self.collect_statistics(schedule, &known).await;
         self.forget_versions(schedule.began.replace(began).unwrap_or(began));
         *self.took.lock() = began.elapsed();
-        // `notify_one` stores the notification if the link is busy.
+        // `notify_one` keeps the notification if the task that reports to the registry is not waiting right now.
         self.news.notify_one();
     }
 
@@ -314,7 +314,8 @@ impl HealthChecker {
         for tenant in &served {
             results.entry(tenant.clone()).or_default();
         }
-        // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
+        // Pick routine probes among verified tenants only. They are meant to reveal a fault that affects all tenants,
+        // and a tenant that already fails cannot do that.
         let is_verified = |id: &TenantId| results.get(id).is_some_and(DatabaseHealth::is_verified);
         let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) = served.iter().cloned().partition(is_verified);
         let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);

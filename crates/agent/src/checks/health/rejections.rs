@@ -40,9 +40,11 @@ impl Rejections {
         self.broken.remove(tenant);
     }
 
-    /// Records a rejection. A login that was already rejected before the restart does not count as lost: an operator
-    /// may have disabled it. One earlier rejection is ignored, since a probe can reach the new server before the agent
-    /// notices the restart.
+    /// Records a rejection. `starts` is the server's start count.
+    ///
+    /// A login that was already rejected before the restart does not count as lost: an operator may have disabled it.
+    /// A single earlier rejection is ignored, since a probe can reach the new server before the
+    /// agent notices the restart.
     pub(super) fn note_rejected(&mut self, tenant: &TenantId, starts: u32, why: Rejection) {
         let last = self.last.get(tenant).copied();
         let is_lost = match last {

@@ -96,8 +96,8 @@ struct Record {
     serial: u64,
 }
 
-/// A damaged database that a restore has replaced and kept. Its damage is remembered, because the database accepts no
-/// connection, and so a new check could not find its missing files or run `amcheck`.
+/// A damaged database that a restore has replaced, and kept under another name. It accepts no connections, so a new
+/// check could neither find its missing files nor run `amcheck`. That is why its damage is remembered.
 #[derive(Debug, Serialize, Deserialize)]
 struct Replaced {
     identity: Identity,
@@ -215,8 +215,8 @@ impl Results {
                 record.last_failure = seen.last_failure;
                 if record.damage.is_none() {
                     record.damage = Some(FAILED_READ.to_owned());
-                    // Request a check to find the relation.
-                    // A clean result does not clear the damage, since the disk or the memory is still faulty.
+                    // Request a check to find the damaged relation. That check must not clear the damage even if it
+                    // finds nothing, since the disk or the memory that caused the failed read is still faulty.
                     record.wanted.get_or_insert(false);
                     has_changed = true;
                 }

@@ -269,8 +269,8 @@ impl IsolationChecker {
     }
 }
 
-/// Sorts findings by severity, and replaces those beyond [`ALIKE_MAX`] of a kind with one that says there are more.
-/// Cuts the list to what the registry stores, and returns whether that dropped any.
+/// Sorts findings by severity. Beyond [`ALIKE_MAX`] findings of one rule and tenant, the rest are replaced by one that
+/// says there are more. Then cuts the list to the length that the registry stores, and returns whether it was cut.
 fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
@@ -320,8 +320,8 @@ impl IsolationSchedule {
         (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
     }
 
-    /// Resets the count of tenants that are gone or that a step has touched. A check is expected to fail while a
-    /// database is being created or dropped.
+    /// Resets the failure count of tenants that are gone or that a step has touched. A check is expected to fail while
+    /// a database is being created or dropped.
     fn end_round(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
         self.failures.retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
     }

@@ -59,7 +59,8 @@ pub async fn check_tenant(
     Ok(found)
 }
 
-/// The findings that would block the tenant if this side database became its own.
+/// Checks a side database, which a restore or move is loading. Returns the findings that would block the tenant once
+/// that database replaces its current one.
 pub async fn check_side_database(
     hosting: &Hosting,
     allowed: &AllowedObjects,

@@ -14,7 +14,7 @@ use crate::external::sessions;
 use crate::records::RecordWriter;
 
 const DATABASES: &str = "SELECT datname::text, oid::bigint FROM pg_database WHERE datname = ANY ($1::name[])";
-/// Records a lost restore, as the comment on a tenant's first login. It is separate from the admission mark, which
+/// The comment on a tenant's role `_a` that records a lost restore. It is kept apart from the tenant's [`Mark`], which
 /// other steps overwrite.
 const RESTORE_LOST: &str = "reeve: the last restore was lost";
 const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
@@ -22,7 +22,8 @@ const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
         SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
 
 impl Admission {
-    /// Supplies the signed records, which alone prove that a tenant has left. A restored registry may simply lack it.
+    /// Supplies the signed records. Only they prove that a tenant has left: its absence from the registry's list does
+    /// not, because a restored registry may simply lack the tenant.
     pub(crate) fn use_records(&self, records: RecordWriter) {
         let _ = self.records.set(records);
     }
@@ -44,7 +45,8 @@ impl Admission {
         }
     }
 
-    /// Fails if a failover has undone the tenant's creation or restore. After a move it would wrongly appear as ready.
+    /// Fails if a failover has undone the tenant's creation or restore. A move would hide that loss, and the tenant
+    /// would wrongly appear as ready.
     pub(crate) async fn check_movable(&self, tenant: &TenantId) -> Result<(), Error> {
         self.enforce().await?;
         self.loss_of(tenant).map_or(Ok(()), Err)

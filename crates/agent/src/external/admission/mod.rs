@@ -54,7 +54,7 @@ pub(crate) struct Admission {
     /// Frozen tenants that a round has found open. Their move must fail.
     reopened: Mutex<BTreeSet<TenantId>>,
     confirmed: AtomicU64,
-    /// The OID of each database that this agent has swapped in, since another agent last acted.
+    /// The OID of each database that this agent has swapped in for a restore. Cleared when another agent may act.
     swapped_in: Mutex<BTreeMap<TenantId, i64>>,
     /// The tenants whose last restore a failover has lost, as the server records them.
     lost_restores: Mutex<BTreeSet<TenantId>>,
@@ -116,7 +116,7 @@ impl Admission {
         self.list.borrow().clone()
     }
 
-    /// Fetches the list, unless the one at hand `is_enough`.
+    /// Fetches the list, unless `is_enough` is true for the current one.
     pub(super) async fn fetch_unless(&self, is_enough: impl Fn(&List) -> bool) -> Result<(), Error> {
         let _fetching = self.fetching.lock().await;
         if !is_enough(&self.list()) {

@@ -13,8 +13,8 @@ use super::marks::{self, Mark};
 use super::{Admission, wanted};
 use crate::external::sessions;
 
-/// How long to wait for the list to include a tenant.
-/// The node that sent the order may be ahead of the one with the list.
+/// How long to wait for the registry's list to include a tenant. The registry node that serves the list may lag
+/// behind the node that sent the order.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -80,8 +80,8 @@ impl Admission {
         }
     }
 
-    /// The statements that copy the tenant's admission to a side database.
-    /// Admission cannot change while the guard is held.
+    /// Returns the statements that give the database `incoming` the same `CONNECT` privileges as the tenant's current
+    /// one. Admission cannot change while the returned guard is held.
     pub(crate) async fn hand_over(
         &self,
         tenant: &TenantId,

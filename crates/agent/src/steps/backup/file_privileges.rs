@@ -1,6 +1,7 @@
 //! Finds the privileges that a channel's files give an imported database.
 //!
-//! It runs the files in the tenant's own empty database, which the imported one then replaces.
+//! It runs the files in the tenant's own database, which is still empty, and reads the resulting privileges.
+//! The imported database replaces that database afterwards.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ const OBJECTS: &str = "SELECT pg_catalog.concat_ws(' ', nspname, name) FROM pg_c
 /// What the files have built.
 struct Built {
     statements: Vec<String>,
-    /// How many of its objects the imported database lacks.
+    /// How many of the objects that the files built are missing from the imported database.
     unmatched: usize,
 }
 
@@ -42,7 +43,8 @@ pub(super) async fn find(
     let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
     let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
-    // Try again without `search_path`: the source may have set it only after its files had run, in other schemas.
+    // Try again without the tenant's `search_path`. On the source, the files may have run before that was set, and so
+    // have created their objects in other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
         let other = build(context, &tenant, &imported).await;

@@ -142,7 +142,8 @@ async fn prepare_for_use(
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
-        // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
+        // A restore must work without the channel's files, so fall back to a default setup. The migration tool's
+        // history table is then unknown, and stays writable.
         let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {

@@ -28,7 +28,8 @@ use crate::steps::{Context, backup};
 const PIECE_BYTES: usize = 1 << 20;
 /// An operation keeps 64 lines of a proof.
 const LISTED_MAX: usize = 60;
-/// `-B` leaves out large objects. A masked row may belong in another partition than its original.
+/// `-B` leaves out large objects. Rows are loaded through the partition root, because a masked row may belong in
+/// another partition than its original.
 const ARGS: [&str; 5] = ["--no-privileges", QUOTE_ALL, "--compress=0", "-B", "--load-via-partition-root"];
 
 /// Sends the masked dump. The client cannot receive it twice, so every failure is permanent.

@@ -40,9 +40,10 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     if oid(hosting, tenant.as_str()).await?.is_none() {
-        // The tenant's database was lost. An empty one takes its place, so that a repeated swap sees that it is done.
+        // The tenant's database was lost. Create an empty one to swap out, because a repeated step recognizes a
+        // finished swap by the kept database.
         database::create(context).await?;
-        // It is not marked as complete, so that undoing the restore does not put it in service.
+        // Remove its "ready" comment, so that undoing the restore does not put the empty database in service.
         let unmark = format!("COMMENT ON DATABASE {} IS NULL", quoted(tenant.as_str()));
         hosting.server().execute_outside_transaction(unmark).await?;
     }

@@ -70,7 +70,8 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
-                // On a standby, do not even wait for a server that is down: the primary can take the backup instead.
+                // `on_standby` makes a failure final for this member, even if its server is only down for a moment.
+                // The primary can take the backup instead.
                 (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
                 (None, false) => (attempt.run().await?, "the primary"),
             }
@@ -85,14 +86,14 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
     Ok(Outcome::Done(proof(&manifest, source, in_copy)))
 }
 
-/// `Some` for the first backup of an online move.
+/// The move's source, if this is the first backup of an online move.
 fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
     let source = || Source::of_tenant(context.hosting.server(), &context.tenant.id, &order.slot);
     (!order.slot.is_empty()).then(source)
 }
 
-/// Checks that the slot continues from the backup. If an earlier attempt committed the manifest and the slot was
-/// recreated since, the changes in between are missing.
+/// Checks that the move's slot has every change since the backup. It lacks some if an earlier attempt committed the
+/// backup, and the slot was recreated afterwards.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
     let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;

@@ -47,7 +47,8 @@ pub(super) async fn export(services: &Services, context: &Context<'_>, order: &T
     Ok(Outcome::Done(Proof::of(format!("sent a dump of {bytes} bytes")).with_warnings(&warnings)))
 }
 
-/// The steps that the user must take when restoring an export. Only `pg_restore --create` applies a dump's settings.
+/// Warnings that list what the user must do when restoring the export. For example, `pg_restore` applies the database's
+/// settings only with `--create`.
 pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Error> {
     let tenant = context.tenant;
     let mut warnings = Vec::new();
@@ -230,7 +231,8 @@ fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, PrivateKeyDer::from_pem_file(&files.key)?)?;
-    // Send no session tickets. An uploading client never reads them, so closing its socket would reset the connection.
+    // Send no session tickets. An uploading client never reads them, and closing a socket that has unread data resets
+    // the connection.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config).into())
 }

@@ -1,4 +1,5 @@
-//! The step `admit_changes`: gives a loaded copy the temporary login through which its source keeps it current.
+//! The step `admit_changes`: creates a temporary login on the target of a move. The source uses it to apply the
+//! tenant's ongoing changes to the loaded copy of the database.
 
 use reeve_database::Error;
 use reeve_database::backup::bad_order;
@@ -21,7 +22,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// Creates the login for an import, whose client connects through the agent. An existing position of the copy is kept.
+/// Creates the login for an import, whose client connects through the agent. If the copy already records a WAL
+/// position, that position is kept.
 pub(crate) async fn create_login(
     context: &Context<'_>,
     database: &str,

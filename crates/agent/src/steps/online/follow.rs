@@ -1,5 +1,5 @@
-//! The step `follow_changes`: keeps the copy current, and when the registry allows it, closes the source and completes
-//! the copy.
+//! The step `follow_changes`, which runs on the source of an online move. It applies the tenant's changes to the copy
+//! on the target. When the registry allows the switch, it closes the source database and applies the last changes.
 //!
 //! An attempt that is cancelled may leave the source closed. The next attempt or the undo reopens it. An attempt first
 //! checks with the registry that it is the current one, so that a late order cannot reopen the source after the switch.
@@ -238,8 +238,8 @@ impl Switch for MoveSwitch<'_> {
         })
     }
 
-    /// Requests or releases the hold on clients.
-    /// Returns false without a response; the next call releases any such hold.
+    /// Asks the registry to hold the tenant's clients, or to release them. Returns whether they are held, and false if
+    /// the registry did not respond.
     async fn hold(&mut self, is_on: bool) -> Result<bool, Error> {
         if is_on {
             failpoint::at(STEP, false, Failpoint::BeforeHold).await;
@@ -248,7 +248,7 @@ impl Switch for MoveSwitch<'_> {
         Ok(answer.is_ok_and(|answer| answer.holding))
     }
 
-    /// The follower's sessions are not the tenant's, so none of them is ended.
+    /// Closing ends only the tenant's own sessions. This step's sessions are not among them, so `_own_pids` is unused.
     async fn close(&mut self, _own_pids: &[i32]) -> Result<(), Error> {
         self.context.hosting.close_for_move(&self.context.tenant.id).await?;
         failpoint::at(STEP, false, Failpoint::Closed).await;

@@ -12,10 +12,10 @@ use zeroize::Zeroizing;
 
 use crate::steps::Context;
 
-/// In the agent's `data_dir`. It has one file for each move, with the name of its slot.
+/// A folder in the agent's `data_dir`. It has one file for each move, named after the move's slot.
 pub(crate) const FOLDER: &str = "moves";
 
-/// Returns the password of an earlier attempt, if there is one.
+/// Creates and saves a password, or returns the one that an earlier attempt saved.
 pub(super) fn create(context: &Context<'_>, name: &str) -> Result<Zeroizing<String>, Error> {
     let path = path(context, name)?;
     if let Some(password) = read_file(&path)? {

@@ -28,7 +28,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// Undoes the step without waiting for a tenant's long transaction. The agent removes the rest once the move has ended.
+/// Undoes the step without waiting for a tenant's long transaction. Replica identities that such a transaction blocks
+/// are restored in the background, once the move has ended.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match unpublish(context).await {
         Err(error) if error.code() == TABLE_LOCKED => {

@@ -13,8 +13,8 @@ use super::ring::{Interval, Ring};
 const FORMAT: u8 = 1;
 const SUFFIX: &str = ".samples";
 
-/// Reads all files. An unreadable file loses its five minutes of samples. The next save removes that file, because a
-/// tenant that is erased later could not be removed from it.
+/// Reads all files. An unreadable file loses its five minutes of samples. The next save deletes that file, because if a
+/// tenant were erased later, its samples could not be removed from it.
 pub(super) fn load(folder: &Path) -> Ring {
     let (mut ring, mut unreadable) = (Ring::default(), 0);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -154,7 +154,7 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
     assert!(visits.len() == 3001 && visits.iter().all(|row| row["note"].is_null()));
     assert!(bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first", "{bills:?}");
 
-    // The registry leaves out rules that the agent has.
+    // The registry omits the rules from an order once the agent has them.
     rig.edit(&["bills"], rules("null"));
     rig.catch_up().await;
     (rig.order.rules_omitted, rig.order.tables, rig.order.mask) = (true, Vec::new(), None);

@@ -162,7 +162,7 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     assert!(replica.announced("schema_change").iter().any(is_loose));
     assert!(replica.events.iter().any(|event| event["source"]["partition_of"] == "public.labs"));
 
-    // The catalog is ahead of a stream that was paused.
+    // Change the schema while the stream is paused, so that the catalog is ahead of the changes that it then reads.
     rig.order.paused = true;
     rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     rig.sql(

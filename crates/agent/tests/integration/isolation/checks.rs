@@ -79,7 +79,7 @@ impl TwoTenants {
         result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
-    /// The same, but runs `ALTER SYSTEM` statements separately, and waits for a reload if the SQL asks for one.
+    /// Like `run`, but runs `ALTER SYSTEM` statements separately, and waits for a reload if the SQL asks for one.
     async fn run_and_wait(&self, database: &str, sql: &str) {
         let before = self.loaded().await;
         match sql.contains("ALTER SYSTEM") {

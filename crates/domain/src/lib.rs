@@ -6,7 +6,7 @@
 //! ```
 //! This crate has no clock, randomness, sockets, files or async. Time and new ids arrive inside the entry.
 //!
-//! Each module below is one subject. `tests/architecture` lists which subjects each may use.
+//! Each module below covers one subject. `tests/architecture` lists which of these modules may use which others.
 
 pub mod access;
 pub mod audit;

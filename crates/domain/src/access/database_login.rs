@@ -1,7 +1,7 @@
 //! Database logins that belong to one principal and expire.
 //!
 //! The registry lists them, and the primary of each tenant's group makes PostgreSQL match the list. So a login follows
-//! its tenant through failovers, moves and restores. Its password is not stored.
+//! its tenant through failovers, moves and restores. Only a verifier of a login's password is stored.
 
 use std::collections::BTreeMap;
 
@@ -278,7 +278,8 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     Ok(change)
 }
 
-/// A standby with an older agent would report the roles as findings once it is promoted, and never remove them.
+/// Refuses a group in which any member's agent is too old for these logins. If such a member were promoted, its agent
+/// would report the logins' roles as isolation findings, and would never remove them.
 fn check_agents(group: &Group) -> Result<(), Refusal> {
     let mut members = group.members.iter();
     match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {

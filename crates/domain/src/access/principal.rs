@@ -290,8 +290,9 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedT
     }
 }
 
-/// Records a node's successor. A node may have only one, and only while it is a member. The successor cannot have one
-/// of its own until the former node is removed, so a stolen certificate cannot add a chain of nodes.
+/// Records that node `former` has rejoined under the id `successor`. Refuses if `former` was removed or already has a
+/// successor. Also refuses if `former` is itself the successor of a node that is still a member, so that a stolen
+/// certificate cannot add a chain of nodes.
 fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
     let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
     let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;

@@ -132,7 +132,8 @@ impl Action {
         }
     }
 
-    /// Whether the action concerns one tenant, so that the caller's scope applies. A push concerns a whole channel.
+    /// Whether the caller's scope applies to the action. That is so for the actions on one tenant, and for a schema
+    /// push: a push changes a whole channel, so a caller that is limited to some tenants may not make one.
     pub fn is_scoped(self) -> bool {
         matches!(
             self,
@@ -150,7 +151,8 @@ impl Action {
     }
 }
 
-/// The built-in permission table. Only services and agents read passwords; people use break-glass access instead.
+/// The built-in permission table. Only services and agents may read tenants' passwords. People use a personal
+/// database login or break-glass access instead.
 pub fn allows(role: Role, action: Action) -> bool {
     use Action::*;
     match role {

@@ -231,15 +231,15 @@ pub fn overdue(state: &State, now: Stamp) -> Option<String> {
     let known = &state.checkpoints;
     let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.settings().every_ms);
     let is_refused = known.requested.is_some() && known.failure.is_some();
-    // The leader creates the key before it first uses the store.
+    // The leader creates the key before its first attempt to write a checkpoint, so without a key none is overdue.
     (known.key.is_some() && (is_late || is_refused)).then(|| match &known.failure {
         Some(failure) => failure.clone(),
         None => "the leader has not finished writing a checkpoint".to_owned(),
     })
 }
 
-/// The time since the last checkpoint, or else since the first store was added. `None` if the only unsigned record is
-/// that of the last checkpoint, so that an idle fleet writes no checkpoints.
+/// The time since the last checkpoint, or else since the first store was added. Each checkpoint adds an audit record of
+/// its own. If that is the only unsigned record, this returns `None`, so that an idle fleet writes no checkpoints.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     let known = &state.checkpoints;
     let since = match &known.last {

@@ -16,7 +16,7 @@ const NOT_MASKED: &str = ", not masked";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Named(String),
-    /// It was undeleted from this tenant, and has a new id and perhaps another slug.
+    /// It is an undeleted tenant, which had this id before its deletion. Its slug may have changed too.
     Undeleted(TenantId),
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn of_undelete(former: &TenantId) -> String {
     format!("was {former}")
 }
 
-/// Reads the first record of a tenant's shard. The details of the other actions begin with the slug.
+/// Reads the origin from the first record of a tenant's shard. Except for an undelete, the detail begins with the slug.
 pub fn origin(first: &RecordFields) -> Option<Origin> {
     let mut words = first.reason.split([' ', ';']);
     match first.action.as_str() {
@@ -54,7 +54,7 @@ pub(crate) fn of_mask(masked: usize, kept: usize, empty: usize) -> String {
     format!("{masked} columns masked, {kept} kept, {empty} tables empty")
 }
 
-/// The detail of `cdc.create` and `cdc.update`, after the channel if there is one.
+/// The detail of `cdc.create` and `cdc.update`. If the command is about a channel, the caller puts the channel first.
 pub(crate) fn of_stream(url: &str, region: &Name, tables: &str, is_masked: bool) -> String {
     let masked = if is_masked { ", masked" } else { NOT_MASKED };
     format!("to {url} in {region}, {tables}{masked}")

@@ -67,11 +67,11 @@ pub struct RecordFields {
     pub reason: String,
     pub request_id: String,
     pub trace_id: String,
-    /// SHA-256 of salt and object, before and after.
+    /// The salted SHA-256 of the changed object before the change. `after` is the same hash after the change.
     pub before: Hash,
     pub after: Hash,
     pub salt: [u8; 16],
-    /// kid, nonce, aad and ciphertext of the personal fields; empty when there are none.
+    /// The encrypted personal fields: key id, nonce, associated data and ciphertext. Empty if there are none.
     pub personal: Vec<u8>,
     pub previous: Hash,
 }

@@ -2,8 +2,8 @@
 //!
 //! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
 //!
-//! Every order is a variant of [`Command`]. Other subjects find a region's `store`, a tenant's `policy` and a group's
-//! `wal_archive` here, and look up a tenant that no longer exists in `deleted`.
+//! Every command about backups is a variant of [`Command`]. Other modules find a region's `store`, a tenant's `policy`
+//! and a group's `wal_archive` here, and look up a tenant that no longer exists in `deleted`.
 
 mod command;
 pub mod deleted;
@@ -42,7 +42,7 @@ pub const NO_KEY: &str = "BACKUP_KEY";
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
-/// One tenant's backups. It outlives the tenant until the last of them has expired.
+/// One tenant's backups. The catalog stays after the tenant is deleted, until the last backup has expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Catalog {
@@ -103,13 +103,14 @@ pub struct Backup {
     pub database_bytes: u64,
     pub rows: u64,
     pub schema_version: u32,
-    /// The tenant's schema version in the registry, if the dump's migration history gave another one.
+    /// The schema version that the registry recorded for the tenant. Set only if it differs from `schema_version`,
+    /// which comes from the dump's migration history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_version: Option<u32>,
     /// The result of the last attempt to restore it. `None`: it has only been read back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<verify::Load>,
-    /// It is also in its store's copy.
+    /// The backup has been copied to the store that mirrors its own store. See [`store::copy`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copied: bool,
 }
@@ -199,7 +200,8 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
-    /// The newest backup whose key is missing, unless a later one is verified. Earlier ones probably lack the key too.
+    /// The newest backup whose key is missing, unless a later backup is verified. The backups before it probably lack
+    /// the key too.
     fn without_key(&self) -> Option<&Backup> {
         let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
@@ -219,7 +221,8 @@ impl Catalog {
         }
     }
 
-    /// Why an ended operation failed. A cancellation is not a failure, but one by a person delays the schedule.
+    /// Why an ended operation failed. A cancellation is not a failure. If a person cancelled the operation, this
+    /// records the time, which pauses the tenant's scheduled operations.
     fn failure_of(&mut self, operation: &Operation, at: Stamp) -> Option<Failure> {
         if operation.reason == operation::CANCELLED {
             self.cancelled = Some(at);
@@ -255,7 +258,8 @@ pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
 /// How many names an agent may ask [`unlisted_databases`] about in one call.
 pub const UNLISTED_QUERY_MAX: usize = 1_000;
 
-/// Filters the replaced databases on a group's server to those that no catalog lists and no open operation is creating.
+/// Of the replaced databases in `names`, returns those that no catalog lists for this group and that no open operation
+/// is creating.
 pub fn unlisted_databases(state: &State, group: &Name, mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| {
         let tenant = name.split("_old_").next().and_then(|id| TenantId::parse(id).ok());

@@ -175,7 +175,7 @@ pub fn is_held(state: &State, tenant: &TenantId) -> bool {
 }
 
 /// Places or lifts a hold.
-/// A new hold cancels the tenant's expiry, and also a deletion that has not dropped anything yet.
+/// A new hold cancels the operations that would destroy the tenant's data: backup expiry, erasure and deletion.
 pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change, Refusal> {
     let id = &order.tenant;
     deleted::slug_of(state, id)?;
@@ -199,7 +199,7 @@ pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change,
     let mut change = Change::tenant(id);
     for operation in destructive.map(|o| o.id.clone()).collect::<Vec<OperationId>>() {
         let cancel = Cancel { operation, reason: "its tenant was put under a legal hold".to_owned() };
-        // A deletion that is past its final backup goes on, and the hold protects the backups.
+        // A deletion cannot be cancelled after its final backup. It continues, and the hold protects the backups.
         if let Ok(cancelled) = operation::cancel(state, at, cancel) {
             change.operation = cancelled.operation.or(change.operation);
         }

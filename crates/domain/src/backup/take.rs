@@ -14,8 +14,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 
-/// The most failed backups per tenant that are recorded for cleanup. A store that is down causes many failures, but
-/// they leave nothing in it to clean up.
+/// The most failed backups per tenant that are recorded for cleanup. A few are enough: long runs of failures come from
+/// a store that is down, and those attempts leave no objects to clean up.
 const INCOMPLETE_MAX: usize = 4;
 
 /// Starts a backup.

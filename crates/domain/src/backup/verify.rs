@@ -103,7 +103,7 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
         false => super::Status::after_failure(state, operation),
     };
     super::edit(state, &operation.tenant, |catalog| {
-        // The key is back, so forget a drill that failed only for lack of it.
+        // If this backup lacked its key, the key is now back. Forget the drill that failed for that reason.
         if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
             catalog.drill.take_if(|drill| drill.backup == backup.id && drill.error.is_some());
         }

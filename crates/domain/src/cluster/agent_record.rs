@@ -1,8 +1,9 @@
 //! Records of what an agent hosts, signed by the registry and stored unchanged by the agent.
 //!
-//! They are used to recover when the registry is lost.
+//! The records are used to recover when the registry is lost.
 //!
-//! They omit display names, labels, and the key of a tenant's audit records, so that this key can still be destroyed.
+//! They omit display names, labels, and the key of a tenant's audit records. Erasing a tenant destroys that key, so no
+//! copy of it may stay on an agent.
 
 use std::collections::BTreeMap;
 
@@ -70,15 +71,16 @@ pub struct HostedGroup {
     /// Omitted for a group that never had a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
-    /// Decrypts the passwords in records that are newer than any backup. Omitted for agents that cannot read it.
+    /// The encrypted key ring. A restore needs it to decrypt passwords that use a key newer than the registry's backup.
+    /// Omitted if no agent of the group can work with a key ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
-    /// Set for an external group. It lacks the provider's CA, which the acting agent reports again.
+    /// Set for an external group. The provider's CA is left out; the acting agent reports it again after a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalGroup>,
 }
 
-/// What is needed to resolve a tenant again. Its database carries its id.
+/// What a restored registry needs to resolve a tenant again. The tenant's database is named after its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostedTenant {

@@ -32,7 +32,7 @@ pub struct BootstrapCluster {
     pub api_address: String,
     pub peer_address: String,
     /// The initial cluster version, which is that of the bootstrapping node.
-    /// Releases that had only one version omit it.
+    /// Entries from the releases that knew only the first cluster version omit this field.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

@@ -32,9 +32,9 @@ pub struct Ca {
     /// The key of the root that issues. Without it the issuing CA cannot renew itself.
     pub root_key: Option<Sealed>,
     pub rotation: Option<Rotation>,
-    /// When the bundle last changed. A watch from before then has outdated roots.
+    /// When the bundle of trusted roots last changed. A watch that began earlier has outdated roots.
     pub roots_changed: Revision,
-    /// Roots that are no longer trusted, for verifying the agents' records that were signed under them.
+    /// Roots that are no longer trusted. They are kept only to verify agents' records that were signed under them.
     pub retired_roots_pem: String,
 }
 
@@ -100,12 +100,12 @@ pub struct Renew {
     pub root_key: Option<Sealed>,
 }
 
-/// The conditions for a step that would cut off any principal that has not caught up.
+/// The conditions for a rotation step that would lock out any principal that has not caught up with the present stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
-    /// The minimum length of a stage.
-    /// One process confirms for its principal, and its other processes need time to follow.
+    /// The minimum length of a stage. Several processes may share a principal, and the first of them to catch up
+    /// confirms for all. This gives the others time to catch up too.
     pub settle_ms: u64,
     pub force: bool,
 }
@@ -113,7 +113,7 @@ pub struct Gate {
 /// What the next step waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// It pins only the old root.
+    /// An enrollment token that pins only the old root.
     EnrollmentToken {
         id: TokenId,
         role: Role,
@@ -181,18 +181,19 @@ pub fn root_pem(state: &State) -> &str {
     }
 }
 
-/// The principals and tokens that have not caught up with the present stage. This excludes principals with an expired
-/// certificate, which need a join token anyway, and API tokens and single sign-on users, which have nothing to renew.
+/// The principals and tokens that have not caught up with the present stage. A principal whose certificate has expired
+/// is left out, because it needs a new join token anyway. So are API tokens and single sign-on users, which have no
+/// certificate to renew.
 pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     let Some(rotation) = &state.ca.rotation else {
         return Vec::new();
     };
     let has_no_certificate = |id: &String| match state.certificates.get(id) {
         Some(held) => held.expires <= now,
-        // No replica has enrolled yet.
+        // A principal with an enrollment token has no certificate until its first replica enrolls.
         None => enrollment::has_token(state, id),
     };
-    // Tokens have no certificate, and a session gets a new one at the next sign-in.
+    // API tokens have no certificate, and a single sign-on user gets a new one at the next sign-in.
     let principals =
         state.principals.values().filter(|known| crate::access::identity::is_enrolled(state, &known.id));
     let principals = principals

@@ -89,7 +89,7 @@ fn key_ages(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Observatio
     ];
     let one = |(kind, what, limit_ms): (Kind, &str, u64)| {
         let current = state.keys.ring.as_ref().and_then(|ring| ring.current(kind));
-        // The cluster's first key serves every purpose until that is rotated, and has no date of its own.
+        // The cluster's first key has no creation time. For a kind of key that was never rotated, use the cluster's.
         let rotated = current.filter(|key| key.generation > 0).map(|key| key.created);
         match rotated.or(founded) {
             Some(since) => age(what, since, limit_ms, now),

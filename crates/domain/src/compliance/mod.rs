@@ -2,7 +2,7 @@
 //!
 //! A check passes only on evidence. Where the evidence is missing or old, it is "not checked".
 //!
-//! This module reads every other subject, and no subject reads it.
+//! This module reads the data of all the others, and none of them uses it.
 
 pub mod data_access;
 mod fleet;

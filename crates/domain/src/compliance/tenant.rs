@@ -88,7 +88,7 @@ fn findings<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'
 }
 
 fn failure(finding: &Finding) -> Observation {
-    // The subject of a server's finding may name another tenant.
+    // A finding about the whole server may name another tenant in its subject, so show only the server.
     let subject = match finding.tenant {
         Some(_) => stored_text::finding_subject(&finding.subject),
         None => format!("on server {}", finding.agent),
@@ -96,7 +96,8 @@ fn failure(finding: &Finding) -> Observation {
     (Outcome::Failed, format!("finding {} ({}) {subject}", finding.id, finding.rule))
 }
 
-/// The isolation check reads the HBA rules, the TLS settings and the sessions, and the login probe uses TLS.
+/// Checks that TLS is required. The evidence comes from the isolation check, which reads the HBA rules, the TLS
+/// settings and the sessions, and from the login probe, which connects with TLS.
 fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
     let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak, Rule::OpenServer];
     let unchecked = not_checked(state, &tenant.placement.group);

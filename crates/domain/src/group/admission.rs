@@ -27,7 +27,8 @@ pub struct TenantAdmission<'a> {
     pub changing: bool,
 }
 
-/// The tenants that have HBA rules on a group. An open step counts as done, so that rendering never undoes its work.
+/// The tenants that have HBA rules on a group. An operation's running step counts as done here, so that an agent that
+/// renders its rules from this list never undoes the work of that step.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
     let group = group.clone();
@@ -71,7 +72,7 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
     let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
     let has_rules = match operation.kind {
         Kind::Onboard | Kind::Recover => {
-            // An operation that builds a template removes the rules again.
+            // An operation that builds a template database also has a `CloseDoors` step, which removes the rules.
             matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
                 && matches!(step(Goal::CloseDoors), None | Some(StepState::Waiting))
         }
@@ -101,7 +102,7 @@ fn with_fence(hash: u64, group: &Group) -> u64 {
     hash << 2 | u64::from(group.fenced) << 1 | 1
 }
 
-/// Caches [`version`], so that a group's tenants are read again only after the admission of one has changed.
+/// Caches [`version`]. A group's tenants are read again only after the HBA rules of one of them have changed.
 #[derive(Default)]
 pub struct VersionCache {
     tenants: OrdMap<TenantId, Arc<Tenant>>,

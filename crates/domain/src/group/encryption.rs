@@ -29,7 +29,7 @@ pub struct Encryption {
     pub unproven: OrdSet<Name>,
 }
 
-/// A person's statement that a member's volumes are encrypted where the agent cannot see it.
+/// A person's statement that a member's volumes are encrypted in a way that its agent cannot detect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attestation {
@@ -219,8 +219,8 @@ pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     };
 }
 
-/// Admits the new standbys that are encrypted or need not be. They are never held back again, because cutting off a
-/// standby that already has the data protects nothing.
+/// Admits the new standbys that are encrypted or need not be. An admitted standby is never held back again: it already
+/// has the data, so cutting it off would protect nothing.
 pub(crate) fn admit_standbys(state: &mut State) {
     for name in state.encryption.unproven.clone() {
         let must_wait = state.group_of_agent(&name).is_some_and(|group| {

@@ -1,7 +1,7 @@
 //! Regions, and groups of PostgreSQL instances that host tenants' databases.
 //!
-//! Other subjects choose a group with [`place`] and [`check_fits`], ask `external::features` what works on it, and ask
-//! `liveness` whether its agents send heartbeats. Failover is in `replication`.
+//! Other modules choose a group with [`place`] and [`check_fits`], ask `external::features` what works on a group, and
+//! ask `liveness` whether its agents send heartbeats. Failover is in `replication`.
 
 pub mod admission;
 pub mod config;
@@ -109,10 +109,10 @@ pub struct Facts {
     /// `None` before cluster version 10, and for an agent that does not check its devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<encryption::Report>,
-    /// The agent can serve or be a standby.
+    /// The agent supports replication: its PostgreSQL can have standbys or be one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
-    /// The steps that the agent supports, of those that came with cluster version 9 or later.
+    /// The capabilities and steps that the agent supports. Steps from before cluster version 9 are not listed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub steps: BTreeSet<String>,
     /// Set by the agents of an external group.
@@ -212,7 +212,7 @@ pub fn create_region(state: &mut State, region: Region) -> Result<Change, Refusa
     Ok(Change::of(subject))
 }
 
-/// Enrols an agent: a new group, or one more member of a group that exists. The first agent fixes the group's kind.
+/// Enrols an agent in a new or an existing group. The first agent determines whether the group is external.
 pub fn enrol(
     state: &mut State,
     agent: &Name,

@@ -83,8 +83,8 @@ pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> 
     sites.map(|(group, site)| (group, site.limit_ms)).collect()
 }
 
-/// How much longer than usual a principal's certificates last: twice the limit. Certificates are renewed at half their
-/// lifetime, and the link may fail just before a renewal.
+/// How much longer than usual a principal's certificates last: twice its site's `limit_ms`. A certificate is renewed at
+/// half its lifetime, so this leaves a full `limit_ms` even if the site is cut off just before a renewal.
 pub fn extra_lifetime_ms(state: &State, principal: &str) -> u64 {
     let limits = limits_of(state, principal).into_iter();
     2 * limits.map(|(_, limit_ms)| limit_ms).max().unwrap_or(0)

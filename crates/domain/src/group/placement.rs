@@ -189,7 +189,7 @@ fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32
 }
 
 impl SchemaGap<'_> {
-    /// When no group fits, the refusal is about the agent that comes closest: the lowest rank.
+    /// A lower rank is closer to fitting. When no group fits, the refusal describes the agent with the lowest rank.
     fn rank(&self) -> u8 {
         match self {
             SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,

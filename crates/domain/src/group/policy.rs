@@ -20,7 +20,7 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
-/// The allowed thresholds for slow statements. Sampling would miss most statements below the minimum.
+/// The allowed thresholds for slow statements. Agents find them by sampling, which would miss most shorter ones.
 pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
 /// When PostgreSQL may be restarted automatically.
@@ -158,8 +158,9 @@ impl Group {
         zones.len() > 1
     }
 
-    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if there
-    /// are any. A commit that reached only the excluded standbys would block a failover, or be lost with the zone.
+    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone. A step is
+    /// skipped if it would leave no standby. A commit that reached only unpromotable standbys would block a failover,
+    /// and one that stayed in the primary's zone would be lost with that zone.
     pub(crate) fn keep_preferred_standbys(&self, primary: &Name, standbys: &mut BTreeSet<Name>) {
         let mut prefer = |is_preferred: &dyn Fn(&Name) -> bool| {
             if standbys.iter().any(is_preferred) {

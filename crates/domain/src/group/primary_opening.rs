@@ -17,7 +17,7 @@ use crate::values::Name;
 /// The capability that an agent reports if it confirms admission. Without it, clients are sent to a primary at once.
 pub const CAPABILITY: &str = "confirm_admission";
 
-/// What a group's primary has yet to confirm, each with the revision that asked for it.
+/// The tenants whose admission a group's primary has yet to confirm, with the revision that it must confirm for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Opening {
@@ -27,7 +27,7 @@ pub struct Opening {
     pub tenants: OrdMap<TenantId, Revision>,
 }
 
-/// The primary's PostgreSQL enforces an admission that is at least as new as this revision.
+/// Confirms that the primary's PostgreSQL enforces HBA rules that are at least as new as this revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Confirm {
@@ -75,7 +75,7 @@ pub(crate) fn await_tenant(state: &mut State, id: &TenantId) -> Result<(), Refus
     Ok(())
 }
 
-/// Lets the tenants resolve that the primary now admits.
+/// Records a confirmation. The tenants that the primary now admits resolve again.
 pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, Refusal> {
     let Some(mut group) = state.group_of_agent(&order.agent).cloned() else {
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));

@@ -1,7 +1,7 @@
 //! Records which members have stopped sending heartbeats.
 //!
-//! Heartbeats stay in the leader's memory, but placement is decided in the state machine. So the leader commits the
-//! start and the end of each silence. What a silent member last reported is shown as unknown.
+//! Heartbeats stay in the leader's memory, but the state machine needs to know of silent members when it places a
+//! tenant. So the leader commits the start and the end of each silence. A silent member's status is shown as unknown.
 
 use std::collections::BTreeMap;
 

@@ -115,8 +115,9 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a change of policies invalidates this actor's pending commands. It must not block agents' reports or a
-/// failover. At the first policy revision there are no policies, and every actor is checked.
+/// Whether a change of policies invalidates this actor's pending commands. It does so only for people and services, so
+/// that it cannot block agents' reports or a failover. Until the first policy is stored, every actor's policy revision
+/// is checked.
 fn depends_on_policies(state: &State, actor: &Actor) -> bool {
     let role = state.principals.get(actor.name()).map(|known| known.role);
     state.policy_rev <= 1 || role.is_some_and(|role| !matches!(role, Role::Node | Role::Agent))
@@ -248,7 +249,8 @@ fn record(
         outcome: outcome.to_owned(),
         reason: {
             let given = &entry.seed.reason;
-            // Records from before release 0.3 must come out the same when their log is replayed.
+            // Before release 0.3, a detail replaced the caller's reason. Keep that for old entries, so that replaying
+            // them gives the same records.
             let has_both = state.cluster.version >= version::RELEASE_0_3 && !detail.ends_with(given.as_str());
             let summary = match detail.is_empty() {
                 true => given.clone(),
@@ -312,10 +314,11 @@ fn events(
         }
     }
     events.extend(change.operation.clone().map(Event::Operation));
-    // If many operations end at the same log time, one that has just ended may already have been archived.
+    // Skip the operations that are no longer in State. If many end at the same time, some are archived at once.
     for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
-        // A tenant whose offboarding began stops resolving, even if another tenant's change started it.
+        // A tenant stops resolving when its deletion begins. Send that event here if a change of another tenant let the
+        // queued deletion begin.
         let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
         let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));

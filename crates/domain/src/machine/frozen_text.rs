@@ -1,13 +1,14 @@
 //! Text that serves as a code, because released versions store it or send it to each other in place of a field.
 //!
-//! Writers and readers both use these constants. Never change a value: the text around it may be reworded, but stored
-//! data and programs of other releases still have this one. For a new decision, add a field instead.
+//! Writers and readers both use these constants. Never change a value, because stored data and programs of other
+//! releases still use it. The text around a constant may be reworded. If new code must tell two cases apart, add a
+//! field instead of a constant here.
 
 // Lines of a step's proof.
 
 /// The start of a line that the user must see, although the step has succeeded.
 pub const WARNING: &str = "warning: ";
-/// The start of a line about a skipped check, and of the reason why a rebalance lacks a group's figures.
+/// The start of a line about a skipped check. It also starts the reason why a rebalance has no figures for a group.
 pub const NOT_CHECKED: &str = "not checked: ";
 /// The start of a line about a difference that a restore was allowed to accept.
 pub const ACCEPTED: &str = "accepted: ";
@@ -25,7 +26,7 @@ pub const MORE_FINDINGS: &str = "and more of them";
 
 // Commands and reports.
 
-/// The start of the reason of a replication command that only `accept_data_loss` let through.
+/// The start of the reason of a replication command that was allowed only because it had `accept_data_loss`.
 pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
 /// The end of a node's report of a key file that must not be removed yet.
 pub const STILL_NEEDED: &str =
@@ -35,7 +36,8 @@ pub const DAMAGED_PAGES: &str = "has damaged or missing pages";
 /// The report of damage that PostgreSQL found while it served a query.
 pub const FAILED_READ: &str = "PostgreSQL has read a page with a wrong checksum";
 
-/// Part of every error with which an agent declines to signal a session. After any other error, it may have done so.
+/// Part of every error with which an agent declines to signal a session. After an error without this text, the agent
+/// may have sent the signal.
 pub fn session(pid: u32) -> String {
     format!("session {pid}")
 }

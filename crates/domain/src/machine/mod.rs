@@ -1,7 +1,7 @@
 //! The state machine: State, the commands that change it, and the operations that they start.
 //!
-//! Every subject may use this module. It calls the subjects in turn, because State holds their data and each command is
-//! applied by its subject. Other crates change State only through [`crate::apply()`].
+//! This module and the others depend on each other: State holds their data, and each command is applied by the module
+//! that it belongs to. Other crates change State only through [`crate::apply()`].
 
 pub(crate) mod apply;
 pub(crate) mod audit_summary;

@@ -90,7 +90,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
-        // `external` still contains the hashes of the agents' CAs.
+        // The CA is left out because it is large. A change of it still shows, because `external` has the CAs' hashes.
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
         None => hash,
     };

@@ -3,8 +3,8 @@
 //! `alert_rules` decides which alerts should be open, and `alert` keeps them in State. `redact` removes tenants' values
 //! from the statements and messages that operators are shown.
 //!
-//! This module reads the other subjects. Only `compliance` reads it, except that `machine` stores `alert`'s data and
-//! applies its commands.
+//! This module reads the data of the other modules. Only two of them use it: `compliance` reads it, and `machine`
+//! stores the alerts and applies their commands.
 
 pub mod alert;
 pub mod alert_rules;

@@ -1,7 +1,7 @@
 //! Takes the tenants of a group to other groups:
 //! a drain or an upgrade moves them, and a recovery restores those of a lost group.
 //!
-//! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group, and each one
+//! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group. Each `Advance`
 //! records the operations that have ended and starts at most one more.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub enum Plan {
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
     pub to: Name,
-    /// The best method that may be used.
+    /// The preferred method. The recovery falls back to a later one: `Server`, then `Archive`, then `Backup`.
     pub method: Method,
     /// Microseconds since the Unix epoch. `None`: the end of the WAL archive.
     pub micros: Option<i64>,
@@ -56,7 +56,7 @@ pub struct Recovery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Method {
     Move,
-    /// With the whole server, which pgBackRest restores.
+    /// pgBackRest restores the whole server, which includes the database.
     Server,
     /// Dumped from a scratch server that has replayed the WAL archive, and loaded.
     Archive,
@@ -242,8 +242,8 @@ pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
     if !due(state).contains(&order.group) {
         return Ok(Change::none());
     }
-    // Remove the evacuation from State while it starts a tenant. Otherwise its reservation of the target group
-    // would refuse its own tenants.
+    // Remove the evacuation from State while it starts a tenant. An evacuation in State may reserve its target group,
+    // and the reservation would then keep out the evacuation's own tenants.
     let mut evacuation = remove_from_state(state, &order.group)?;
     evacuation.record_outcomes(state);
     evacuation.review_upgrade();
@@ -370,7 +370,7 @@ impl Entry {
 }
 
 impl Evacuation {
-    /// Whether the target's server is still to be replaced. Until then only the operation that does it runs.
+    /// Whether the target's server is still to be replaced. Until then, only the operation that replaces it runs.
     pub fn awaits_server(&self) -> bool {
         self.server.as_ref().is_some_and(|server| server.data_time.is_none())
     }
@@ -430,7 +430,7 @@ impl Evacuation {
     }
 
     /// How a running tenant's operation has ended, if it has.
-    /// A stuck operation blocks other tenants only if they need its server.
+    /// A stuck operation counts as ended, unless the other tenants are waiting for it to restore the whole server.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
         let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {

@@ -2,7 +2,7 @@
 //!
 //! The data travels through a backup store, and the commands are variants of [`crate::backup::Command`].
 //!
-//! Other subjects ask `move_tenant::involves` whether a tenant is moving from or to a group, and
+//! Other modules ask `move_tenant::involves` whether a tenant is moving from or to a group, and ask
 //! `online::other_operations` what may happen to a tenant during an online move.
 
 pub mod evacuation;

@@ -1,8 +1,9 @@
 //! The operation that takes a tenant back to the group that it was moved from, with the data that it left there.
 //!
-//! It works for any PostgreSQL version, since nothing is copied from the present group: what was written there is lost.
-//! The kept database has lost its owners, grants and role-bound policies, so the move's own backup is loaded instead.
-//! That backup was taken while writes were refused, and has the same rows.
+//! Nothing is copied from the present group, so the writes made there are lost, and the PostgreSQL versions do not
+//! matter. The database that the move left behind cannot be reused, because it has lost its owners, grants and
+//! role-bound policies. The backup that the move took is loaded instead. It was taken while writes were refused, so it
+//! has the same rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +54,7 @@ pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDataba
     let arrived = window::arrival(state, tenant)?;
     let is_source = |kept: &&KeptDatabase| kept.replaced == arrived && kept.group != *here && !kept.dropping;
     let kept = catalog.kept.iter().rfind(is_source)?;
-    // Both are named after the move's operation.
+    // The kept database and the backup are both named after the move's operation id.
     let is_of_move = |backup: &&Backup| kept.name.ends_with(backup.at.id.digits());
     let backup = catalog.backups.iter().find(is_of_move)?;
     (backup.status != Status::Expiring).then_some((kept, backup))
@@ -78,7 +79,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         differences::check_supported(state, &task.to)?;
     }
     let (present, former) = (&task.from, &task.to);
-    // Load first. Undoing `create_database` drops the kept database, which must survive if the backup is damaged.
+    // Load the backup before `create_database`, because undoing that step drops the kept database. If the backup is
+    // damaged, the load then fails early, and the kept database survives.
     let steps = [
         (Goal::CreateRoles, former),
         (Goal::LoadDatabase, former),
@@ -133,7 +135,7 @@ impl Workflow for MoveBack {
             return Err(tenant
                 .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
         }
-        // An upgrade has cordoned the group that the tenant goes back to.
+        // Ignore a cordon on the former group: an upgrade cordons the group that it moves tenants away from.
         let mut uncordoned = state.clone();
         uncordoned.cordoned.remove(&self.to);
         group::check_fits(&uncordoned, tenant, &self.to)
@@ -152,8 +154,8 @@ impl Workflow for MoveBack {
         }
         let tenant = &operation.tenant;
         let schema = state.tenant(tenant)?.schema.clone();
-        // Record the replaced database while its schema version is still known. It cannot expire before this
-        // operation has retired it.
+        // Record the replaced database now, while the tenant's row still has its schema version. The database cannot
+        // expire before this operation has retired it.
         let kept = KeptDatabase {
             name: backup::kept_database(tenant, &operation.id),
             group: self.from.clone(),
@@ -166,7 +168,7 @@ impl Workflow for MoveBack {
         window::depart(state, at, tenant, &self.from);
         backup::edit(state, tenant, |catalog| {
             catalog.kept.push(kept);
-            // The last backup may hold the writes that this move back has just discarded.
+            // Make a new backup due: the last one may hold the writes that this move back has just discarded.
             catalog.replaced = Some(at);
         });
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;

@@ -53,7 +53,7 @@ pub struct Start {
 pub struct Move {
     pub from: Name,
     pub to: Name,
-    /// The backup of the source after its last write, which a move back loads.
+    /// The backup of the source that is taken after its last write. A move back loads this backup.
     pub take: Take,
     /// Continues even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -199,8 +199,8 @@ impl Move {
                         first.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
                     }
                     (None, _) => return Err(task::missing_result()),
-                    // This backup lacks whatever was written on the target, so it must not count as a backup of the
-                    // target.
+                    // This is the backup of the closed source. It lacks what has been written on the target since, so
+                    // keep `replaced` set: a backup of the target is still due.
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
@@ -238,7 +238,7 @@ fn on_primaries(steps: &[(Goal, &Name)]) -> Vec<(Goal, Executor)> {
     steps.iter().map(on_primary).collect()
 }
 
-/// Whether every member of the source supports the step: a failover may make any of them the primary.
+/// Whether every member of the source supports `confirm_freeze`. A failover may make any of them the primary.
 fn can_confirm_freeze(state: &State, source: &Group) -> bool {
     let is_able = |member| supports(member, Goal::ConfirmFreeze);
     state.cluster.version >= version::RELEASE_0_2 && source.members.iter().all(is_able)
@@ -377,15 +377,15 @@ impl Workflow for Move {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        // A move with a plan that ends before its first backup has no failed backup to record.
+        // Record no failed backup for a move that began with `plan_move` and ended before it tried to take one.
         let has_begun = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
         if has_begun || operation.step(Goal::PlanMove).is_none() {
             self.current_take().ended(state, at, operation);
         }
     }
 
-    /// Skips undoing the load, so that writes resume even if the target is down.
-    /// Dropping the target's database drops the loaded one too.
+    /// Skips undoing the load, so that writes on the source resume even if the target is down. The loaded database is
+    /// still dropped later, together with the tenant's database on the target.
     fn skips_undo(&self, goal: Goal) -> bool {
         goal == Goal::LoadDatabase
     }

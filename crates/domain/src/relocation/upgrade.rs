@@ -44,7 +44,8 @@ impl Check {
 }
 
 impl Upgrade {
-    /// Compares the two groups, and refuses problems that affect every tenant. The trial loads find the others.
+    /// Compares the two groups, and refuses the upgrade for a problem that affects every tenant. The trial loads find
+    /// the problems of single tenants.
     pub(super) fn check(&self, state: &State, source: &Group) -> Result<Vec<Check>, Refusal> {
         if !(1..=WAVE_SIZE_MAX).contains(&self.wave_size) {
             return Err(Refusal::field("wave_size", format!("must be 1 to {WAVE_SIZE_MAX}")));
@@ -108,7 +109,7 @@ fn refuse(why: String) -> Refusal {
     Refusal::field("to", why)
 }
 
-/// An agent cannot see what is installed on an external server.
+/// The checks for an upgrade from or to an external group. An agent cannot see what is installed on such a server.
 fn with_external(state: &State, source: &Group, target: &Group) -> Result<Vec<Check>, Refusal> {
     let not_checked = |name| {
         let detail = "not checked on an external server; the trial loads show whether each tenant loads";

@@ -124,7 +124,8 @@ fn check(
     }
     let (archive, held) =
         found.ok_or_else(|| format!("no WAL archive of group {group} holds its tenants"))?;
-    // The restored server would write other WAL under the same names into that archive.
+    // Refuse a target that already has an archive of this server. The restored server would write different WAL
+    // segments into that archive, under names that are already in use.
     let mut own = wal_archive::of(state, to).iter();
     if own.any(|known| known.at.system_identifier == archive.system_identifier) {
         return Err(format!("group {to} has run this server before"));

@@ -77,8 +77,8 @@ pub(super) fn summary(order: &Push) -> String {
     text
 }
 
-/// Lets a channel that began as a dump take the push's file names and layout.
-/// No migration tool has recorded the old names.
+/// Lets a channel that began as a dump take the push's file names and layout. Renaming its versions is safe, because no
+/// migration tool has recorded the old names in a database.
 fn adopt_dump(channel: &mut Channel, order: &Push) {
     let pairs = || channel.versions.iter().zip(&order.versions);
     let is_same = pairs().all(|(old, new)| old.file.checksum == new.file.checksum);
@@ -99,7 +99,8 @@ fn adopt_dump(channel: &mut Channel, order: &Push) {
 
 fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
     let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
-        // A folder without the baseline removes it only with `replace`, since the folder may predate the squash.
+        // A push without a baseline removes the stored one only with `replace`. Otherwise the pushed folder may simply
+        // be older than the squash that created the baseline.
         if order.replace {
             channel.baseline = None;
         }
@@ -129,8 +130,8 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Takes the stored baseline out of the push's versions.
-/// A squashed folder lists it as one, but it must not be appended.
+/// Takes the stored baseline out of the push's versions. After a squash, the pushed folder lists the baseline's file
+/// like any other migration, but it must not be appended as a new version.
 fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
     let stored = channel.baseline.as_ref()?;
     let is_it = |new: &Migration| {

@@ -18,7 +18,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub const STORED_BYTES_MAX: usize = 256 << 20;
 /// The most stored chunks, however small they are.
 pub const STORED_CHUNKS_MAX: usize = 200_000;
-/// How long an unused chunk stays: its push may still come, or an agent may still be fetching it.
+/// How long an unused chunk is kept. The push that needs it may still come, or an agent may still be fetching it.
 pub const UNUSED_KEEP_MS: u64 = 3_600_000;
 
 /// The SHA-256 of a chunk.

@@ -13,7 +13,7 @@ use crate::values::Name;
 pub const LAYOUT: &str = "exec";
 /// The most versions of one channel, whose list has to fit into one response.
 const VERSIONS_MAX: usize = 5_000;
-/// This many of the newest versions keep their dump even if no tenant has them, since a restored tenant may need one.
+/// The number of newest versions whose dump is kept even if no tenant is at that version. A restored tenant may be.
 const DUMPS_KEPT: usize = 5;
 
 /// Whether the channel's versions come from `reeve rollout exec`.
@@ -97,7 +97,7 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
     Ok(())
 }
 
-/// Appends a version, and drops the dumps that are no longer needed. The [`base`] stays.
+/// Appends a version, and drops the dumps that are no longer needed. The [`base`] version does not change.
 pub(crate) fn add(
     state: &mut State,
     at: Stamp,

@@ -35,8 +35,8 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
-    // The newest version always gets the newest files.
-    // The replaced files go to the version before it, if that has none.
+    // The newest version always uses the newest files, so the replaced files are assigned to the version before it at
+    // most. If that version already has an entry, the existing entry stays.
     if let Some(last) = earlier.last_mut() {
         last.version = last.version.min(newest.saturating_sub(1));
     }

@@ -2,7 +2,7 @@
 //!
 //! The state machine never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
 //!
-//! `migration` takes tenants from one version of a channel to another. Other subjects read a [`Channel`] to see what it
+//! `migration` takes tenants from one version of a channel to another. Other modules read a [`Channel`] to see what it
 //! requires of a group, and name its versions with `migration::version_names`.
 
 mod amend;
@@ -35,8 +35,8 @@ use crate::values::Name;
 
 /// The prefix of a channel's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";
-/// The capability that an agent reports if it reads a ledger as a set of names, and accepts a repaired file's former
-/// texts.
+/// The capability that an agent reports if it treats a database's applied migrations as a set of names, and accepts the
+/// former texts of a repaired file.
 pub const CAPABILITY: &str = "migration_sets";
 /// The most channels that one message names.
 const NAMED_MAX: usize = 10;
@@ -61,7 +61,8 @@ pub struct Channel {
     /// A tenant that ran one of them counts as having the version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former_checksums: BTreeMap<String, BTreeSet<String>>,
-    /// The version that its tenants should have, if a rollout since the last new version chose an earlier one.
+    /// The version that its tenants should have, if that is not the newest. A rollout or a rollback sets it, and a push
+    /// that adds or replaces a version clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
     /// When a push last changed the repeatable files, or options that a migration applies.

@@ -39,7 +39,7 @@ impl Channel {
         self.settings.options.as_deref()
     }
 
-    /// The options that a migration applies to an existing tenant, even if no file has to run.
+    /// The options that a migration applies to an existing tenant, even if it has no file to run.
     pub(super) fn applied_options(&self) -> Options {
         Options {
             bootstrap: None,
@@ -50,7 +50,8 @@ impl Channel {
     }
 }
 
-/// Why a group cannot hold a tenant of this channel. An older agent would grant again what a file has revoked.
+/// Why a group cannot hold a tenant of this channel. An older agent would ignore the options, and so would grant again
+/// the privileges that a migration file has revoked.
 pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
     channel.options()?;
     let mut members = group.members.iter();

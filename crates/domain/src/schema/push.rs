@@ -248,7 +248,8 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
         let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
         return Err(Refusal::field("channel", why));
     }
-    // A first push replaces the agents' folder. The registry cannot compare the files, so it checks only their number.
+    // After a channel's first push, the pushed files replace those in the agents' local folders. The registry has never
+    // seen those, so it checks only that no tenant has more versions than the push.
     let is_ahead = |tenant: &Tenant| {
         tenant.schema.channel == order.channel && tenant.schema.applied as usize > order.versions.len()
     };

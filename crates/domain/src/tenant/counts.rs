@@ -1,6 +1,5 @@
-//! Counts of tenants by kind, updated incrementally.
-//!
-//! Scanning 100,000 tenants would take a tenth of a second.
+//! Counts tenants by status and home region. The counts are updated incrementally, because scanning 100,000 tenants
+//! would take a tenth of a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Each copy's region and description. A store that is a copy of another counts as holding all of the tenant's data in
-/// the original, since agents may be copying it at this moment.
+/// The region and a description of each copy of the tenant's data. A store that mirrors another counts as holding
+/// everything that the original holds of the tenant, because agents may be copying it right now.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
     let mut copies = BTreeSet::new();
     let mut add_group = |name: &Name, what: &str| {
@@ -54,7 +54,8 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
 fn archives<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
     let mut found: Vec<_> = wal_archive::of(state, &tenant.placement.group).iter().collect();
     if let Some(catalog) = state.backups.get(&tenant.id) {
-        // A base backup also holds the database that a move has left behind.
+        // The database that a move leaves behind stays on the former group for this long, and so is in its base
+        // backups.
         let kept_ms = policy::of(state, &tenant.id).keep_replaced_ms;
         let moved = catalog.departures.iter().map(|left| (&left.group, left.at));
         let deleted = catalog.former.iter().map(|stay| (&stay.group, stay.left));

@@ -11,8 +11,9 @@ pub type DatabaseSettings = BTreeMap<String, String>;
 /// The capability that an agent reports if it applies a database's settings and can allow large objects.
 pub const CAPABILITY: &str = "database_settings";
 
-/// The allowed settings. They are harmless: any session can change them for itself, and the agent's sessions set those
-/// that they depend on. Custom settings are left out, because they may be an extension's or hold a secret.
+/// The allowed settings. They are harmless: any session can change them for itself, and the agent's own sessions
+/// override the ones that the agent depends on. Custom settings are not allowed, because they may belong to an
+/// extension or hold a secret.
 const ALLOWED: &str = "search_path timezone timezone_abbreviations datestyle intervalstyle bytea_output \
     extra_float_digits default_text_search_config default_transaction_isolation statement_timeout lock_timeout \
     idle_in_transaction_session_timeout work_mem maintenance_work_mem jit random_page_cost effective_cache_size \

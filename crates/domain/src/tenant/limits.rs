@@ -1,4 +1,5 @@
-//! Changes a tenant's allowed regions, class, connection limit and quota, unless its present copies would violate that.
+//! Changes a tenant's allowed regions, class, connection limit and quota. A change is refused if the tenant's existing
+//! data would violate it.
 
 use std::fmt;
 
@@ -154,7 +155,7 @@ fn check_regions(state: &State, tenant: &Tenant, regions: &[Name]) -> Result<(),
         );
         return Err(Refusal::field("tenant.region_policy", why));
     }
-    // An open move or backup has already chosen its group or store.
+    // Refuse while an operation is open: a move or a backup may already have chosen a group or store in that region.
     match state.open_operations().find(|open| open.tenant == tenant.id) {
         Some(open) => {
             Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: open.id.clone() })

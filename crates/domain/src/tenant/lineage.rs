@@ -155,7 +155,7 @@ impl Lineage {
                     name: name_of(id, link.slug.as_ref().unwrap_or(&parent.name)),
                     is_earlier_id: false,
                     masked: parent.masked || link.masked,
-                    // Release 0.1 marked no copy, so any of its copies may be in use.
+                    // Release 0.1 did not mark its copies in `cdc.copies`, so they all count as having gone live.
                     gone_live: parent.gone_live || !state.cdc.copies.contains(id),
                     hidden: !sees(id),
                 });
@@ -262,7 +262,8 @@ fn destination_of(state: &State, stream: &crate::stream::cdc::Stream) -> Option<
     })
 }
 
-/// Called before streams are removed or edited. A channel's stream leaves no record in the chains of its tenants.
+/// Records the sinks of streams that are about to be removed or edited. The audit log cannot supply them later, because
+/// a channel's stream leaves no record in the audit chains of its tenants.
 pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::stream::cdc::Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

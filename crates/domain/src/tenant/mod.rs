@@ -1,6 +1,6 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
 //!
-//! Other subjects read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as
+//! Other modules read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as
 //! its passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
 
 pub mod allowlist;
@@ -64,7 +64,7 @@ pub struct Tenant {
     pub created: Stamp,
     pub updated: Stamp,
     pub modified: Revision,
-    /// The operation that holds it.
+    /// The operation that has locked the tenant.
     pub operation: Option<OperationId>,
     /// A conflict that a registry restore found. The tenant does not resolve until an operator decides. Not serialized
     /// while `None`, so that earlier states keep their hashes.
@@ -139,7 +139,7 @@ pub struct Placement {
 #[serde(deny_unknown_fields)]
 pub struct Schema {
     pub channel: Name,
-    /// 0: the newest that the agent holds.
+    /// The version that the tenant is pinned at. 0: it is not pinned, and follows its channel.
     pub target: u32,
     pub applied: u32,
     pub checksum: String,
@@ -275,7 +275,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
     operation::open(state, at, actor, opening)
 }
 
-/// Adds a tenant that is held by the order's operation, which the caller opens.
+/// Adds a tenant that is already locked by the operation that `order` names. The caller then opens that operation.
 ///
 /// Its database goes to the region `fallback` if no group in its home region can take it.
 pub(crate) fn reserve(
@@ -431,7 +431,8 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
     }
     state.edit_tenant(&order.tenant, at, |tenant| {
         if let Some(claims) = claims {
-            // Resuming takes back the claims that a restore withheld, and must not find them taken by this tenant.
+            // After a registry restore, `dispute.claims` lists the claims that `resume` will take back. Remove those
+            // that the tenant now holds, or `resume` would refuse them as taken.
             if let Some(dispute) = &mut tenant.dispute {
                 dispute.claims.retain(|claim| !claims.contains(claim));
             }
@@ -480,7 +481,7 @@ pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Resul
     })
 }
 
-/// Resolves a suspended tenant again. A dispute ends with it, and the tenant takes back the claims that it lost.
+/// Resumes a suspended tenant. This also clears a restore conflict, and gives the tenant back the claims that it lost.
 pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
     let lost = state.tenant(id)?.dispute.as_ref().map_or_else(Vec::new, |dispute| dispute.claims.clone());
     if let Some(taken) = lost.iter().find(|claim| state.claims.contains_key(*claim)) {

@@ -1,7 +1,7 @@
 //! Enrollment tokens: join tokens that any number of an application's replicas can use, until they are revoked.
 //!
-//! All replicas are one principal, which is created with the token. Enrolling never changes it, because that would
-//! refuse the other replicas' calls in progress.
+//! All replicas share one principal, which is created with the token. Enrolling never changes that principal: a change
+//! would raise its revision, and the registry would then refuse the other replicas' calls in progress.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ pub struct Enroll {
 }
 
 impl EnrollmentToken {
-    /// Whether a replica with this token trusts nodes whose certificates are under that root.
+    /// Whether a replica with this token trusts the nodes whose certificates chain to `root_pem`.
     pub fn pins(&self, root_pem: &str) -> bool {
         self.roots.contains(&root_hash(root_pem))
     }
@@ -105,7 +105,8 @@ pub(crate) fn has_token(state: &State, principal: &str) -> bool {
     state.identities.enrollment_tokens.values().any(|token| token.principal == principal)
 }
 
-/// Refuses to change the tenants of a principal that is in use: its existing tokens and certificates would gain them.
+/// Refuses to change the tenants of a principal that is in use. Its existing tokens and certificates would otherwise
+/// gain access to the new tenants.
 pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) -> Result<(), Refusal> {
     let is_same = match (state.principals.get(principal).map(|known| &known.scope), scope) {
         (Some(Scope::Tenants(old)), Scope::Tenants(new)) => {

@@ -6,8 +6,8 @@
 //! | `sso/NAME` | sessions only, one of which may be a certificate | the first sign-in |
 //! | `token/NAME` | one bearer token | an admin |
 //!
-//! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes
-//! of their secrets are stored. The provider's refresh tokens are stored encrypted.
+//! Each kind has its own namespace, so neither an API token nor a single sign-on user can take an enrolled person's
+//! name. Secrets are stored only as hashes, except for the provider's refresh tokens, which are stored encrypted.
 
 pub mod enrollment;
 pub mod profile;
@@ -53,10 +53,11 @@ pub struct Identities {
     /// The provider's side of each session that single sign-on started. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
-    /// Who entered each principal's present address, unless the provider sent it. Not serialized while empty.
+    /// The principals that entered or confirmed each principal's present e-mail address. There is no entry for an
+    /// address that the provider sent. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub email_setters: OrdMap<String, BTreeSet<String>>,
-    /// When each person was refused. The entry is removed at their next sign-in. Not serialized while empty.
+    /// When the provider withdrew each person's access. The next sign-in removes the entry. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub refused: OrdMap<String, Stamp>,
 }

@@ -87,7 +87,8 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     }
     let person = holder(state, requester);
     let uses_sso = |id: &str| state.identities.people.contains_key(id);
-    // Most holders of an enrolled certificate also have an account at the provider.
+    // An enrolled person usually also has an account at the provider, so a certificate and a single sign-on identity
+    // may belong to one person.
     let may_be_one = is_person(person) && uses_sso(approver) != uses_sso(person);
     let unknown = [approver, person].into_iter().find(|id| emails(state, id).is_empty());
     let pair = [approver, person];

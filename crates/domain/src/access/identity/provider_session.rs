@@ -36,7 +36,7 @@ pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
-    /// The person has lost access, in addition to being signed out. The approvals that they gave expire.
+    /// The person has lost access, in addition to being signed out. The unused approvals that the person gave expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
 }
@@ -89,7 +89,7 @@ impl Logout {
                 Some((named, stored)) => named == stored && (is_subject || self.subject.is_none()),
                 None => is_subject,
             };
-            // A session from a link ends with its parent.
+            // A session that a sign-in link started needs no command of its own: it ends with its parent session.
             matches && own.parent.is_none() && remote.is_none_or(|remote| remote.issued_s <= self.issued_s)
         };
         let named = state.identities.sessions.iter().filter(is_named);

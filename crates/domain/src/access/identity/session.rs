@@ -10,7 +10,7 @@ use crate::machine::state::{Change, State};
 pub const LINK_TTL_MS_MAX: u64 = 15 * 60_000;
 /// The most sessions and links that one person may have. Creating another ends the oldest.
 pub const PER_PERSON_MAX: usize = 32;
-/// A session's use is recorded at most this many times within its idle limit.
+/// A session's use is recorded at most this many times per idle timeout.
 const TOUCHES_PER_IDLE: u64 = 6;
 
 /// What holds a session's secret.
@@ -41,7 +41,8 @@ pub struct Session {
     pub kind: Kind,
     /// The hash of the link's secret, the cookie or the certificate.
     pub secret_hash: Hash,
-    /// The session that created the link. This one ends with it.
+    /// For a sign-in link and the browser session that it starts: the session that created the link. Both end when that
+    /// session ends.
     pub parent: Option<SessionId>,
     /// When the identity provider confirmed the person. None if an enrolled certificate created the link.
     pub signed_in: Option<Stamp>,
@@ -53,7 +54,7 @@ pub struct Session {
 
 impl Session {
     /// Whether a browser session has reached its idle limit.
-    /// `seen` is its last use on this node, perhaps not yet recorded.
+    /// `seen` is the session's last use on this node, which may not be recorded in State yet.
     pub fn is_idle(&self, seen: Stamp, now: Stamp) -> bool {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }
@@ -108,13 +109,14 @@ pub fn find<'a>(state: &'a State, kind: Kind, secret_hash: &Hash, now: Stamp) ->
     (is_match && is_open(state, session, now)).then_some(session)
 }
 
-/// Whether the session with this secret has ended. Ending is final, so even a stale State gives a reliable "yes".
+/// Whether the session with this secret has ended. An ended session never reopens, so `true` is reliable even if
+/// `state` is stale.
 pub fn has_ended(state: &State, secret_hash: &Hash, now: Stamp) -> bool {
     let session = state.identities.sessions.get(&id_of(secret_hash));
     session.is_some_and(|session| session.secret_hash == *secret_hash && !is_open(state, session, now))
 }
 
-/// Whether a session is within its absolute limit, and both its principal's rights and its parent are unchanged.
+/// Whether a session has not expired, its principal's rights are unchanged, and its parent (if any) still exists.
 pub fn is_open(state: &State, session: &Session, now: Stamp) -> bool {
     let principal = state.principals.get(&session.principal);
     let exists = |parent: &SessionId| state.identities.sessions.contains_key(parent);
@@ -209,7 +211,8 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     change
 }
 
-/// Records a use. The proposing node checks the idle limit, since only it knows of uses made while there was no quorum.
+/// Records a use of a session. This does not check the idle limit. The proposing node does, because only that node
+/// knows of the uses that it could not record while there was no quorum.
 pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {

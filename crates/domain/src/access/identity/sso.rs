@@ -68,8 +68,8 @@ pub fn subject(issuer: &str, subject: &str) -> Hash {
     digest::of(&(issuer, subject))
 }
 
-/// The principal of a subject. A new principal gets the user name plus a suffix derived from the subject, because users
-/// may be able to choose their own name and must not get one that a policy trusts.
+/// The principal of a subject. A new principal's name is the user name plus a suffix derived from the subject. Users
+/// may be able to choose their user name, and the suffix keeps them from taking a principal name that a policy trusts.
 pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     if let Some(known) = known_principal(state, subject) {
         return known.clone();

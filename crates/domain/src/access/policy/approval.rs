@@ -48,7 +48,8 @@ pub struct Request {
     pub tenant: Option<TenantId>,
     /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// The affected tenants, one of each kind. Policies about approvers are evaluated against these.
+    /// The affected tenants. Of several that policies treat alike, only one is listed. Policies about approvers are
+    /// evaluated against this list.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
@@ -130,10 +131,11 @@ pub struct Decide {
     pub reason: String,
 }
 
-/// The audit action of reading a tenant's errors in full. They may quote rows.
+/// The audit action for reading a tenant's error messages in full. Such messages may quote the tenant's rows.
 pub const READ_ERRORS: &str = "tenant.read_errors";
 
-/// Whether the principal's role may only request this command, so that it needs approval regardless of policies.
+/// Whether the principal's role may ask for this command but not run it. The command then needs approval even if no
+/// policy requires that.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
         Command::Witness(record) => record.action == READ_ERRORS,

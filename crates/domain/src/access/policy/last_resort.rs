@@ -5,18 +5,19 @@ use crate::access::role::Role;
 use crate::ids::{Stamp, TokenId};
 use crate::machine::state::State;
 
-/// How long an admin who was recovered with the root key may change policies, even if they forbid it.
+/// How long an admin who was recovered with the root key may change policies, even if the policies forbid that.
 pub const RECOVERY_MS: u64 = 3_600_000;
 
-/// Whether a node created this join token for an admin, which it does only when given the root key.
+/// Whether policies exist and this join token recovers an admin. Such a token is recognized by its creator: a node
+/// creates a join token for a person only when it is given the root key.
 pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
     let creator = state.identities.invitations.get(id);
     let creator = creator.and_then(|creator| state.principals.get(creator));
     state.policies.are_in_force() && creator.is_some_and(|known| known.role == Role::Node)
 }
 
-/// Whether this principal may read and change policies even if they forbid it. That holds for the only enrolled admin,
-/// and for one who was just recovered with the root key.
+/// Whether this principal may read and change policies even if the policies forbid that. This is true of the cluster's
+/// only enrolled admin, and of an admin who was recovered with the root key within `RECOVERY_MS`.
 pub fn is_last_resort(state: &State, principal: &str, now: Stamp) -> bool {
     let admins = state.principals.values().filter(|known| known.role == Role::Admin && !known.revoked);
     let mut admins = admins.filter(|known| identity::is_enrolled(state, &known.id));

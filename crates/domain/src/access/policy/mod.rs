@@ -144,7 +144,8 @@ fn store(state: &mut State, at: Stamp, actor: &str, name: Name, text: String) ->
     Ok(changed(state, &name))
 }
 
-/// Raises the policy revision, so that commands that the former policies allowed are refused.
+/// Raises the policy revision. A command that was authorized under the former policies but is not yet applied is then
+/// refused.
 fn changed(state: &mut State, name: &Name) -> Change {
     let documents = state.policies.documents.iter();
     let texts: Vec<_> = documents.map(|(name, known)| (name, &known.text)).collect();

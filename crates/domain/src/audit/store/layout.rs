@@ -1,4 +1,4 @@
-//! The names of the objects in the audit store. They are the index of a search.
+//! The names of the objects in the audit store. A search uses these names as its index.
 //!
 //! ```text
 //! audit/marker                                                           shows that the folder is mounted
@@ -6,7 +6,9 @@
 //! audit/postgres/2026-12-29/server/…                                     the same for a part without a tenant
 //! audit/members/MEMBER/ENTRY.v1                                          a segment without parts, written last
 //! ```
-//! A segment's object is an encoded `AuditSegment`, followed by [`TAG_BYTES`] bytes that only the registry can check.
+//!
+//! A segment is a batch of one member's audit records, divided into parts by tenant. Each object except the marker is
+//! an encoded `AuditSegment`, followed by a tag of [`TAG_BYTES`] bytes that only the registry can check.
 
 use crate::digest::Hash;
 use crate::ids::{Stamp, TenantId};

@@ -1,4 +1,6 @@
-//! The audit store, and the heads of members' chains of PostgreSQL's audit records. The records are not in State.
+//! Tracks the store that keeps PostgreSQL's audit records, and the last segment that each member has stored there.
+//!
+//! A member sends its records in segments, which are chained by hash. The records themselves are not in State.
 
 pub mod layout;
 pub mod regional;
@@ -80,12 +82,12 @@ pub struct Break {
     pub detail: String,
 }
 
-/// How much of both logs the SIEM has received.
+/// How much of the registry's and PostgreSQL's audit logs the SIEM has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Position {
     pub revision: Revision,
-    /// By member.
+    /// For each member, the number of the last segment that was forwarded.
     pub entries: OrdMap<Name, u64>,
 }
 

@@ -1,7 +1,7 @@
 //! The regions that keep their members' audit records in a store of their own.
 //!
-//! A member's records go to the store of the region that the member is in. While that store cannot be used they wait on
-//! the member, and never go to another.
+//! A member's records go to the store of the region that the member is in. While that store cannot be used, the
+//! records wait on the member. They never go to another store.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use crate::values::Name;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Regions {
-    /// By region, oldest first. Before the first, a region used the fleet's store.
+    /// Each region's assignments, oldest first. Before its first assignment, a region used the fleet's store.
     pub assignments: OrdMap<Name, Vec<Assignment>>,
     /// The assigned stores that the leader has begun to write to.
     pub used: Vec<UsedStore>,

@@ -21,7 +21,7 @@ const NAMED_MAX: usize = 5;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub received: Stamp,
-    /// Its logging was changed, or something happened that it did not log.
+    /// Signs of tampering: the server's logging settings were changed, or something happened that was not logged.
     pub tampering: Vec<String>,
     pub gaps: Vec<String>,
     /// Who last opened psql as superuser, if that was in the last hour.

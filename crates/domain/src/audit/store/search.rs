@@ -118,7 +118,7 @@ impl Event {
         let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
         let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
         let user = format!("for user:{}", self.application_user);
-        // A statement may reach a table through a view.
+        // Show the accessed table too: the statement may name only a view over it.
         let names_object = !self.statement.is_empty() && self.kind == "access";
         let parts = [
             if self.application_user.is_empty() { "" } else { user.as_str() },
@@ -214,8 +214,8 @@ impl Filter {
     }
 }
 
-/// Collects the newest matching events below a key. Each source offers its events, newest first, until no more are
-/// needed or it times out.
+/// Collects one page of the newest matching events whose keys are below `before`. Each source of events offers them
+/// newest first, until the page needs no more or the source runs out of time.
 #[derive(Clone, Debug)]
 pub struct Hits {
     filter: Filter,

@@ -126,7 +126,8 @@ pub fn is_due(state: &State, now: Stamp) -> bool {
     waited_ms(state, now).is_some_and(|ms| ms >= pause_ms)
 }
 
-/// Why a loss in the stores would go unnoticed: the last attempt failed, or none has ended for two intervals.
+/// Why lost or changed records would go unnoticed: the last verification failed, or none has finished for two
+/// intervals.
 pub fn unverified(state: &State, now: Stamp) -> Option<String> {
     let known = &state.audit_verification;
     let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.interval_ms().max(RETRY_MS));
@@ -134,7 +135,7 @@ pub fn unverified(state: &State, now: Stamp) -> Option<String> {
     known.error.clone().or(late)
 }
 
-/// The time since the last attempt, or else since the first store was added. `None` while nothing is signed.
+/// The time since the last attempt, or else since the first store was added. `None` before the first checkpoint.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     if state.cluster.version < version::RELEASE_0_3 || state.checkpoints.last.is_none() {
         return None;

@@ -1,4 +1,4 @@
-//! Deletes a tenant that was lost with its group, without an agent, so that its names can be used again.
+//! Deletes a tenant whose group is lost, so that its slug and other claims can be used again. No agent takes part.
 
 use serde::{Deserialize, Serialize};
 

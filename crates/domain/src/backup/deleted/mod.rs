@@ -158,7 +158,7 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
         return;
     };
     let was_suspended = tenant.status == tenant::Status::Suspended;
-    // Without a store there is no undelete, and the cluster version may predate backups.
+    // Undelete needs a backup store, so record nothing without one. The cluster version may even predate backups.
     if !state.backup_stores.is_empty() {
         super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
     }
@@ -185,7 +185,7 @@ pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     };
 }
 
-/// A deletion that first takes a backup and test-restores it. Until both have succeeded, the deletion can be undone.
+/// A deletion that first takes a backup and test-restores it. It can be cancelled until both steps have succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FinalBackup {
@@ -194,7 +194,8 @@ pub struct FinalBackup {
     pub status: Option<tenant::Status>,
 }
 
-/// Starts deleting a tenant that has a store. Clients are cut off first, so that the backup has their last commit.
+/// Starts deleting a tenant whose region has a backup store. Clients are disconnected first, so that the final backup
+/// contains their last commit.
 pub(crate) fn delete_with_backup(
     state: &mut State,
     at: Stamp,

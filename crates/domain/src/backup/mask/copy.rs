@@ -43,7 +43,7 @@ pub struct SetExpiry {
     pub lifetime_ms: Option<u64>,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
-    /// Jobs and change streams stop skipping the copy.
+    /// Makes the copy an ordinary tenant: it no longer expires, and jobs and change streams stop skipping it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub go_live: bool,
 }
@@ -121,19 +121,19 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
         copy.expires = None;
     }
     crate::stream::cdc::follow_channel(state, &tenant.id);
-    // Caches compare resolutions by the tenant's revision.
+    // Raise the tenant's revision, because clients' caches accept a changed resolution only with a higher revision.
     state.edit_tenant(&tenant.id, at, |_| Ok(()))
 }
 
-/// Cancels every copy's expiry after a registry restore, since an operator may have done so after the registry's
-/// backup.
+/// Cancels every copy's expiry after the registry was restored. An operator may have cancelled an expiry after the
+/// registry's backup was taken, and that copy must not be deleted.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
     let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));
     state.masks.copies = kept.collect();
 }
 
-/// Whether a tenant is a copy that will be deleted. It then gets no scheduled backups, which would outlive it.
+/// Whether a tenant is a copy that will expire. Such a copy gets no scheduled backups, because they would outlive it.
 pub fn expires(state: &State, tenant: &TenantId) -> bool {
     state.masks.copies.get(tenant).is_some_and(|copy| copy.expires.is_some())
 }

@@ -4,7 +4,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The reason of an operation whose load found differences.
+/// The error reason of an operation whose loaded database differs from its source.
 pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
 /// The capability that an agent reports if it records and compares definitions and row hashes, and can accept
 /// differences.

@@ -6,7 +6,8 @@
 //! clone, undelete, import, recover:   create roles, an empty database and HBA rules ─► the same ─► checks ─► activate
 //! ```
 //! An import that follows its source has `receive_changes` and `finish_copy` in place of `swap_database`.
-//! A point in time is first made into an ordinary backup, by `take_backup` on a scratch server.
+//! To restore to a point in time, `take_backup` first replays the WAL on a scratch server and takes an ordinary backup
+//! there.
 
 pub mod differences;
 pub mod window;
@@ -98,7 +99,8 @@ pub enum Purpose {
     NewTenant(Option<TenantId>),
     /// It becomes the database of a new tenant that replaces the given deleted tenant.
     Undelete(TenantId),
-    /// The tenant has left a lost group, and goes back to it with this status if the operation fails.
+    /// It recovers a tenant from the lost group `from`. If the operation fails, the tenant goes back to `from` with
+    /// `status`.
     Recover { from: Name, status: tenant::Status },
 }
 
@@ -276,7 +278,8 @@ pub(super) fn into_new_tenant(
         create.encrypted = state.encryption.tenants.contains(original);
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
-    // The original may have been recovered in another region, because its home region was lost.
+    // If no region of the tenant has a group for a copy, fall back to the region that the original is in. The original
+    // may have been recovered there after its home region was lost.
     let fallback = match &restore.purpose {
         Purpose::NewTenant(Some(original))
             if state.cluster.version >= crate::cluster::version::RELEASE_0_3 =>
@@ -477,8 +480,8 @@ impl Restore {
         mask::check_supported(state, copy)
     }
 
-    /// Checks the encryption of the groups that receive data.
-    /// A group that replays an archive receives all tenants in it.
+    /// Checks that each group that receives data meets the encryption requirement of that data. A group that replays a
+    /// WAL archive receives the data of every tenant in the archive.
     fn check_encryption(&self, state: &State, tenant: &Tenant) -> Result<(), Refusal> {
         let is_required = encryption::is_required_by(state, tenant);
         let own = state.group(&tenant.placement.group)?;
@@ -497,7 +500,8 @@ impl Restore {
             .map_or(Ok(()), |why| Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`"))))
     }
 
-    /// Chooses the agent for a step. Only the primary that writes an archive can flush its last WAL there on demand.
+    /// Chooses the agent for a step. An archive is replayed by the primary that writes it, unless its group is fenced,
+    /// because only that primary can flush the latest WAL to the archive on demand.
     fn executor(&self, state: &State, goal: Goal) -> Executor {
         match (&self.source, goal) {
             (Source::Archive { archive, .. }, Goal::TakeBackup)
@@ -565,7 +569,8 @@ impl Restore {
 }
 
 impl Workflow for Restore {
-    /// Only a replacement needs this check, because it may be queued. Other restores hold their tenant from the start.
+    /// Only a restore in place needs this check, because it may wait in the queue while the tenant changes. The other
+    /// kinds of restore lock their tenant from the start.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;
@@ -638,7 +643,8 @@ impl Workflow for Restore {
         {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
-        // A masked load proves nothing about the backup: it is not compared with it, and may fail because of its rules.
+        // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
+        // masking rules alone may make the load fail.
         if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
             // After an undelete, the backups have passed to the new tenant.
             let is_undeleted =

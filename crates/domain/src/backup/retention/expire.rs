@@ -1,6 +1,6 @@
 //! The operation that deletes expired backups, or drops expired replaced databases.
 //!
-//! The change that starts the operation also marks what it will delete, so that no later restore can choose that.
+//! The change that starts the operation also marks those backups or databases, so that no later restore can use them.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ const AT_ONCE_MAX: usize = 100;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The group whose primary does the work. If it holds expired databases of the tenant, only those are dropped.
+    /// The group whose primary does the work. If this group holds expired databases of the tenant, the operation drops
+    /// those and deletes no backups.
     pub group: Name,
 }
 

@@ -17,7 +17,7 @@ pub enum KeptAs {
     Monthly,
     Weekly,
     Daily,
-    /// A move took it, and the tenant can still go back.
+    /// A move took the backup, and the tenant can still be moved back.
     Move,
     /// The tenant's database is damaged, so later backups may be damaged too.
     Damage,
@@ -74,7 +74,8 @@ fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a 
     let current = periods(now);
     let classes =
         [(KeptAs::Yearly, policy.yearly), (KeptAs::Monthly, policy.monthly), (KeptAs::Weekly, policy.weekly)];
-    // A damaged backup is still kept for its period, since a store can be repaired. So is the next verified one.
+    // The first backup of a period is kept even if it is damaged, since a store can be repaired. The period's first
+    // verified backup is then kept as well.
     let (mut previous, mut previous_verified) = (None, None);
     let reason = |backup: &'a Backup| {
         if backup.status == Status::Expiring {

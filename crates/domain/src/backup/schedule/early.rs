@@ -19,12 +19,12 @@ use crate::values::Name;
 /// The delay before a new tenant's first backup, so that the backup includes data loaded right after onboarding.
 const FIRST_BACKUP_MS: u64 = 2 * 60_000;
 /// How long a tenant must be unchanged before it is used to drill its schema version. This avoids drilling a version
-/// that is replaced at once.
+/// that another migration is about to replace.
 const SETTLED_MS: u64 = 5 * 60_000;
 /// The most first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// The lower limit that applies to tenants that are older than their store. They may be large, and must leave capacity
-/// for new tenants.
+/// A tenant that is older than its store starts its first backup only while fewer than this many run in its region.
+/// Such tenants may be large, and must leave capacity for new tenants.
 const OLDER_PER_REGION: usize = 4;
 
 /// A channel and one of its versions.
@@ -69,8 +69,8 @@ fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     }
 }
 
-/// Each schema version in use needs a tenant whose last drill was of that version. A failed drill counts: it has raised
-/// an alert and is repeated on the same tenant.
+/// Starts a drill for each schema version in use that no tenant's last drill covers. A failed drill covers its version
+/// too, because it has raised an alert and will be repeated on the same tenant.
 fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let drilled = state.tenants.values().filter_map(|tenant| {
         let drill = state.backups.get(&tenant.id)?.drill.as_ref()?;
@@ -79,7 +79,7 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let mut covered: BTreeSet<Version> = drilled.collect();
     let drilling = working(state, round, Kind::Drill).into_iter();
     covered.extend(drilling.map(version_of));
-    // First backups are started elsewhere, so they do not count as a running backup for their version.
+    // Find the versions for which a backup is already running. Ignore first backups, which `first_backups` starts.
     let backing_up = working(state, round, Kind::Backup).into_iter();
     let backing_up = backing_up.filter(|tenant| latest(state, &tenant.id).is_some());
     let backing_up: BTreeSet<Version> = backing_up.map(version_of).collect();
@@ -99,7 +99,8 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
             candidates.entry(version_of(tenant)).or_default().push(candidate);
         }
     }
-    // Prefer a tenant that has a backup of the version, then the smallest. All have the same definitions.
+    // Prefer a tenant that already has a backup of the version, then the smallest tenant. Any of them will do, because
+    // they all have the same schema.
     for (version, tenants) in candidates {
         let best = tenants.into_iter().min_by_key(|(needs_backup, bytes, _)| (*needs_backup, *bytes));
         let (kind, tenant) = match best {

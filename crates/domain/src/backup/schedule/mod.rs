@@ -238,13 +238,13 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             let region = &state.backup_stores.get(&backups.first()?.store)?.region;
             let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
             let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
-            // Prefer the tenant's own group, which has written to the store.
-            // Others in the store's region should reach it too.
+            // Prefer the tenant's own group, which has written to the store. Otherwise use any group in the store's
+            // region, which should be able to reach the store too.
             let own = own.and_then(|own| usable.get(own));
             own.or_else(|| usable.values().find(|g| g.region == *region)).map(|group| &group.name)
         })?;
         let due = Due { kind: Kind::Expire, tenant: tenant.clone(), group: group.clone() };
-        // An expiry is quick and frees space, so it goes before drills that are due.
+        // An expiry is quick and frees space. The time 0 sorts it before the drills that are due.
         Some((Stamp(0), due))
     };
     state.backups.iter().filter_map(expiry).collect()

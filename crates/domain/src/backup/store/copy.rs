@@ -17,7 +17,7 @@ use crate::values::Name;
 
 /// A copy that lags by more than this raises an alert.
 pub const LAG_MAX_MS: u64 = 30 * 60_000;
-/// The most backups in one order, and so in one report.
+/// The most backups that a primary is asked to copy in one round, and so the most in one report.
 pub const BATCH_MAX: usize = 100;
 /// How many already copied backups one order asks the agent to spot-check.
 const SAMPLES: usize = 16;
@@ -30,7 +30,7 @@ const REFRESH_MS: u64 = 4 * 60_000;
 pub struct StoreCopy {
     /// The original store.
     pub of: Name,
-    /// An agent has written to the store. From then on, an empty folder means that the store is not mounted.
+    /// An agent has written to the copy. From then on, an empty folder means that the copy is not mounted.
     pub is_started: bool,
     /// For each archive's folder, the time up to which the copy matches the original.
     pub archives: BTreeMap<String, Stamp>,
@@ -193,8 +193,8 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
             let has_lost = share.backups().any(|(_, b)| b.copied && lost.contains(&b.at.id));
             let done = share.backups().filter(|(_, b)| copied.contains(&b.at.id));
             let done: Vec<_> = done.map(|(tenant, b)| (tenant.clone(), b.at.clone())).collect();
-            // If one backup is lost, others may be too, so all are marked as not copied.
-            // Agents skip those that they find.
+            // If the copy has lost one backup, it may have lost others, so mark all of them as not copied. Agents will
+            // skip the backups that are still in the copy.
             if has_lost {
                 forget_copied(state, &progress.of);
                 progress.archives.clear();
@@ -225,7 +225,8 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     Ok(Change::of(format!("{RESOURCE_PREFIX}store/{}/copy", report.store)))
 }
 
-/// Validates `copy_of`, and returns the store that the added one will be a copy of. An existing store keeps its role.
+/// Validates `copy_of`, and returns the original of the store that `order` adds, if that store is a copy. An existing
+/// store cannot change between being a copy and being an original.
 pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Option<&'a Store>, Refusal> {
     let refuse = |why: String| Err(Refusal::field("copy_of", why));
     let original = match (state.backup_stores.contains_key(&order.name), &order.copy_of) {

@@ -33,7 +33,7 @@ pub struct Store {
     /// 0: WAL is not archived here.
     pub pitr_days: u32,
     pub added: Stamp,
-    /// The revision at which it was first added. A region's new backups go to its store with the highest one.
+    /// The revision at which the store was first added. A region's new backups go to its most recently added store.
     pub revision: Revision,
     /// The store has held backups, so it should still hold tenants' keys. Adding the store again resets this, for the
     /// case that its folder was emptied.
@@ -65,8 +65,8 @@ pub struct Add {
     pub s3: Option<S3>,
     /// `None`: 7 for a new store, and unchanged for an existing one.
     pub pitr_days: Option<u32>,
-    /// Makes the store a copy of the named one, so that it gets no new backups itself.
-    /// `None` keeps an existing store's role.
+    /// Makes the store a copy of the named store, so that it gets no new backups itself. `None` does not change an
+    /// existing store: a copy stays a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Name>,
 }

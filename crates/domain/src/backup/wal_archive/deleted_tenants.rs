@@ -20,7 +20,7 @@ pub(crate) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
     state.backups.get(tenant).map_or(&[], |catalog| &catalog.former)
 }
 
-/// The id of the tenant that was undeleted from this one, or else this id.
+/// The id that a tenant got when it was undeleted, or `id` itself if the tenant was not undeleted.
 pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
     if state.tenants.contains_key(id) {
         return id;
@@ -32,8 +32,8 @@ pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
 
 /// Adds the stays of a tenant that is about to be removed to its catalog.
 pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
-    // Replay can stop only at a commit, and DROP DATABASE removes the files before it commits. So the window must end
-    // before an earlier commit: the one that disables the tenant's logins.
+    // The restore window must end before DROP DATABASE. Replay can stop only at a commit, and DROP DATABASE removes the
+    // files before it commits. So the window ends before an earlier commit: the one that disables the tenant's logins.
     let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
     let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
     // A tenant that is given up with its lost group is not dropped, and is in the archive up to its end.
@@ -73,7 +73,7 @@ pub(crate) fn forget_expired(state: &mut State) {
     }
 }
 
-/// The backup that a restore makes of a dropped database. It stays in the archive's region.
+/// The backup that a restore makes of a dropped database. The backup goes to a store in the archive's region.
 pub(crate) fn take(state: &State, part: &Part<'_>, operation: &OperationId) -> Result<Take, Refusal> {
     let archived_in = store::get(state, &part.archive.store)?;
     let store = store::current(state, &archived_in.region).unwrap_or(archived_in);

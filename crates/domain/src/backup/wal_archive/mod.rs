@@ -1,7 +1,7 @@
 //! Each group's WAL archives: where its primary should write, and what it reports to be there.
 //!
 //! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store,
-//! when the WAL key is replaced, and after a forced failover, which may use a timeline's number again.
+//! when the WAL key is replaced, and after a forced failover, because the new primary may reuse a timeline number.
 
 pub mod deleted_tenants;
 
@@ -17,7 +17,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// While an archive only grows, its status is written to the Raft log this often.
+/// If an archive has only grown, its status is written to the Raft log at this interval.
 pub const REFRESH_MS: u64 = 10 * 60_000;
 /// While an archive has an error, a changed message or end time is written to the log at most this often.
 const REWORD_MS: u64 = 30_000;
@@ -138,8 +138,8 @@ impl Archive {
         self.contents.as_ref().is_some_and(|contents| contents.is_growing)
     }
 
-    /// The latest time that the archive might cover, if it may have grown since its last report and no further report
-    /// will come. Only a restore, which reads the archive, finds the real end.
+    /// The latest time that the archive might cover. Returns `None` unless the archive was growing at its last report
+    /// and its primary has stopped reporting on it. Only a restore, which reads the archive, finds the real end.
     pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
         if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {
@@ -218,7 +218,7 @@ pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Ar
     former.find(|archive| now.millis_since(archive.reported) > u64::from(archive.keep_days) * DAY_MS)
 }
 
-/// Whether a report is worth a log entry, which it is not if the archive has only grown a little.
+/// Whether a report is worth a Raft log entry. A report that shows only growth is not, until `REFRESH_MS` has passed.
 pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
     let newest = of(state, &report.archive.group).last();
     let News::Status { contents, error } = &report.news else {

@@ -1,4 +1,5 @@
-//! Finds every envelope in a value by serializing it, so that no place can be forgotten.
+//! Counts the envelopes (encrypted secrets of type `Sealed`) in a value. It walks the value with a serde serializer, so
+//! that a newly added secret field is found without a change here.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +17,7 @@ pub fn count(value: &impl Serialize) -> BTreeMap<String, u64> {
 #[derive(Default)]
 struct Counter {
     found: BTreeMap<String, u64>,
-    /// An envelope has no other envelope in it, and only its key id is serialized.
+    /// The serializer is inside an envelope, where it visits only the key id. Envelopes are never nested.
     in_envelope: bool,
 }
 

@@ -5,7 +5,8 @@
 //!                                                                 ├─► ReportNode    each node's data key
 //!                                                                 └─► ReportStore   the keys in each backup store
 //! ```
-//! A ring is encrypted before it is proposed, so nothing here sees a key. A cluster has no ring until its first change.
+//! A ring is encrypted before it is proposed, so this module never sees a key. To "open" a ring is to decrypt it. A
+//! cluster has no ring until its keys are first changed.
 
 pub mod envelopes;
 pub mod needs;
@@ -34,7 +35,7 @@ use crate::values::Name;
 pub const CAPABILITY: &str = "keys";
 /// The resource of every change of keys in the audit log.
 pub const RESOURCE: &str = "keys";
-/// Each tenant's key object holds a copy of the ring, so the ring must stay small.
+/// The most keys in a ring. It must stay small, because each tenant's key object in a backup store holds a copy of it.
 pub const KEYS_MAX: usize = 100;
 /// The shortest interval of scheduled rotation.
 pub const EVERY_MS_MIN: u64 = 60_000;
@@ -59,9 +60,9 @@ pub struct Keys {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeReport {
-    /// The pending generation that it has opened through that ring's provider, and saved.
+    /// The generation of the pending ring that the node has opened, through that ring's provider, and saved.
     pub staged: u64,
-    /// The generation that it encrypts with, and that protects its data key.
+    /// The generation that the node encrypts with. The node's own data key is encrypted with this generation too.
     pub active: u64,
     /// Why the node cannot proceed. Empty if there is no error.
     pub error: String,
@@ -75,7 +76,7 @@ pub struct NodeReport {
 pub struct StoreReport {
     /// Distinguishes the store from a later one of the same name.
     pub store_revision: Revision,
-    /// All of its key objects were encrypted with this generation.
+    /// All key objects in the store are encrypted with this generation of the ring.
     pub generation: u64,
     /// The newest WAL key that the store holds. New archives in the store never use a newer one.
     pub wal_key: u64,
@@ -253,7 +254,8 @@ fn change_if(happened: bool) -> Change {
     }
 }
 
-/// Refuses a command with a secret that was encrypted just before its key was retired: nothing could decrypt it.
+/// Refuses a command that carries a secret encrypted with a key that is retired or being retired. Nothing could decrypt
+/// that secret later.
 pub(crate) fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     if state.keys.retired.is_empty() && state.keys.pending.is_none() {
         return Ok(());
@@ -357,7 +359,7 @@ fn activate(state: &mut State, at: Stamp, generation: u64) {
             state.keys.retired.insert(key.id, at);
         }
     }
-    // Each store keeps its WAL key until it holds the new one.
+    // Each store keeps using its present WAL key until an agent has written the new ring to the store.
     let reports = state.backup_stores.values().map(|store| {
         let report = StoreReport {
             store_revision: store.revision,
@@ -439,7 +441,8 @@ pub fn restore(state: &mut State, ring: Arc<Ring>) {
     for report in state.keys.stores.values_mut() {
         report.generation = 0;
     }
-    // A WAL key is retired only after its archives were deleted.
+    // Forget the archives whose WAL key is not in the ring. A WAL key is retired only after its archives were deleted,
+    // so those archives no longer exist.
     for (group, mut archives) in state.wal_archives.clone() {
         archives.retain(|archive| ring.wal_keys().any(|number| number == archive.at.wal_key));
         match archives.is_empty() {

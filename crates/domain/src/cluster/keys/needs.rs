@@ -31,7 +31,8 @@ pub fn secrets(state: &State) -> BTreeMap<String, u64> {
     })
 }
 
-/// Like [`secrets`], without serializing every tenant. It is for showing progress, and never decides on retiring a key.
+/// Like [`secrets`], but faster, because it does not serialize every tenant. Use it only to show progress, never to
+/// decide whether a key can be retired.
 pub fn secrets_quickly(state: &State) -> BTreeMap<String, u64> {
     let mut counts =
         secrets(&State { tenants: Default::default(), placed: Default::default(), ..state.clone() });
@@ -141,7 +142,7 @@ pub fn key_files(state: &State) -> Vec<String> {
     reported_files(state).filter(|file| !file.ends_with(STILL_NEEDED)).collect()
 }
 
-/// The recovery keys on nodes that have no other way to open the ring.
+/// The recovery key files that must stay for now, because their nodes have no other way to open the ring.
 pub fn needed_files(state: &State) -> Vec<String> {
     reported_files(state).filter(|file| file.ends_with(STILL_NEEDED)).collect()
 }

@@ -1,4 +1,4 @@
-//! Keeps the nodes' reports that their provider no longer opens the key ring.
+//! Keeps the nodes' reports that the key provider (a file, Vault or KMS) can no longer decrypt the key ring.
 
 use crate::ids::NodeId;
 use crate::machine::refusal::Refusal;

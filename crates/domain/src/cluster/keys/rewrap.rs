@@ -27,11 +27,11 @@ pub struct Rewrap {
     pub secrets: Vec<Rewrapped>,
 }
 
-/// Replaces one envelope, unless something else has replaced it meanwhile.
+/// Replaces one encrypted secret. Nothing happens if the secret has changed since the batch was planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rewrapped {
-    /// Identifies the old envelope.
+    /// The nonce of the old ciphertext, which identifies it.
     #[serde(with = "serde_bytes")]
     pub nonce: Vec<u8>,
     pub sealed: Sealed,

@@ -75,13 +75,15 @@ pub struct Provider {
     /// The id of the key in the file, the name of the transit key, or the ARN of the KMS key. Rings of release 0.2
     /// may have a KMS key's id or alias.
     pub key: String,
-    /// The key file, Vault's token, secret id or JWT, or AWS's secret access key. An empty key file is `keys.path`.
+    /// The path of the key file, of the file with Vault's token, secret id or JWT, or of the file with AWS's secret
+    /// access key. For the file provider, empty means the path in the setting `keys.path`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub secret_file: String,
     /// The address of Vault, or of a KMS other than Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// PEM text, or the absolute path of a PEM file. They share one field because older agents reject unknown fields.
+    /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path has no field of its own, because older
+    /// agents reject unknown fields.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -9,8 +9,9 @@ use crate::machine::state::State;
 /// The limit on any number after the bump. It allows a few hundred bumps of the largest size that a record can cause.
 const NUMBER_MAX: u64 = 1 << 60;
 
-/// The size of the bump: a fixed minimum, plus the agents' lead over the snapshot, plus one revision per millisecond
-/// since the snapshot. The last term makes a second restore of the same snapshot skip the first one's revisions.
+/// The size of the bump. It is the sum of a fixed minimum, the number of revisions by which the agents' records are
+/// ahead of the snapshot, and one revision per millisecond since the snapshot. Because of the last term, a second
+/// restore of the same snapshot skips the revisions that the first restore has used.
 ///
 /// Refuses if a record has an impossible number, or if the bump would take a number past `NUMBER_MAX`.
 pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {

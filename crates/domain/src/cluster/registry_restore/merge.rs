@@ -19,7 +19,7 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::tenant::{Placement, Status, Tenant, resolve};
 
-/// Random values generated in advance: audit keys for the tenants that come back, and the seed for salts.
+/// Random values generated in advance: audit keys for the tenants that only agents' records know, and a seed for salts.
 pub(super) struct RandomInputs<'a> {
     pub keys: &'a BTreeMap<TenantId, Sealed>,
     pub seed: [u8; 16],
@@ -33,7 +33,7 @@ pub(super) fn write(
     drafts: Vec<PlannedMerge>,
     drawn: &RandomInputs,
 ) -> Vec<(RestoreDecision, Applied)> {
-    // The list of who received a password after the snapshot is lost.
+    // The registry no longer knows who received a password between the snapshot and now.
     state.cluster.holders_since = Some(at);
     // Release all old claims first, because one may have passed to another tenant.
     for draft in &drafts {
@@ -142,7 +142,7 @@ fn release(state: &mut State, id: &TenantId) {
 }
 
 /// Rebuilds a tenant from its record, keeping fields that records omit.
-/// Claims that another tenant holds become a conflict.
+/// A claim of this tenant that another tenant now holds is recorded as a conflict.
 fn take_over(
     state: &mut State,
     at: Stamp,

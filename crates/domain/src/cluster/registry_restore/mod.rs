@@ -107,26 +107,26 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     let last = state.revision;
     let revision = Revision(last.0 + revision_bump);
     state.leaps.push(RevisionBump { from: last.next(), to: Revision(revision.0 - 1) });
-    // `admit` writes the revision after the present one.
+    // `principal::admit` stamps its change with the next revision, so stay one revision lower until it has run.
     state.revision = Revision(revision.0 - 1);
     state.clock = at;
     state.cluster.id = order.cluster_id;
 
     operation::end_restored(state, at);
-    // Evacuations, like their operations, may have finished after the snapshot.
+    // Drop all evacuations: they may have finished after the snapshot.
     state.evacuations.clear();
     crate::tenant::maintenance::cancel_restored(state, at);
     crate::backup::mask::copy::keep_all(state);
     crate::schema::migration::rollout::pause_restored(state);
     fence_all(state, revision_bump, revision);
-    // A token that was used after the snapshot could be used again.
+    // Drop all join tokens: one that was used after the snapshot could otherwise be used again.
     state.tokens = Default::default();
-    // Sessions may have ended after the snapshot.
+    // Drop all sessions: some may have ended after the snapshot.
     state.identities.sessions.clear();
     state.identities.provider_sessions.clear();
-    // Logins may have been revoked after the snapshot.
+    // Drop all personal database logins: some may have been revoked after the snapshot.
     state.logins.clear();
-    // An approval may have been used after the snapshot.
+    // Drop all approvals: some may have been used after the snapshot.
     state.policies.approvals.clear();
     let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     principal::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
@@ -151,8 +151,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     Ok(RestoredState { node, applied, verdicts, unsaid })
 }
 
-/// Bumps epochs and placement numbers.
-/// Agents reject orders from older epochs, and clients compare placement numbers first.
+/// Bumps epochs and placement numbers. Without this, agents would reject the new cluster's orders as coming from an old
+/// epoch, and clients would ignore its resolutions as older than the ones they have cached.
 fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for group in state.groups.clone().values() {
         let mut group = group.clone();
@@ -166,7 +166,8 @@ fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for tenant in state.tenants.clone().values() {
         let mut tenant = Tenant::clone(tenant);
         tenant.placement.number = PlacementNumber(tenant.placement.number.0 + revision_bump);
-        // The placement changed. This invalidates etags from after the snapshot, and resends the agent's record.
+        // Mark the tenant as modified. This invalidates the etags that were issued after the snapshot, and makes the
+        // registry send the tenant's record to its agents again.
         tenant.modified = revision;
         state.tenants.insert(tenant.id.clone(), Arc::new(tenant));
     }

@@ -130,7 +130,7 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
-    // A failover or a handover explains another primary.
+    // A primary that differs from the snapshot's is a conflict, unless a failover or a handover explains it.
     let can_change_primary = hosting.replication.is_some() || hosting.external.is_some();
     let has_failed_over = |known: &Group| can_change_primary && hosting.group.epoch > known.epoch;
     if let Some(known) =
@@ -247,8 +247,8 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
     };
     match (operation.kind, status) {
         (Kind::Onboard, Status::Provisioning) | (Kind::Offboard, Status::Deleting) => (None, true),
-        // The record has the published password.
-        // Whether the rotation finishes or is undone, it disables the unused login.
+        // A password rotation can continue, because the record holds the password that clients were given. Whether the
+        // rotation then finishes or is undone, it disables the login role that is not in use.
         (Kind::Rotate, Status::Active | Status::Suspended) => (None, true),
         (Kind::Onboard, Status::Active | Status::Suspended) => (Some(End::Done), false),
         (Kind::Offboard, Status::Active | Status::Suspended) => (Some(End::Undone), false),
@@ -257,7 +257,7 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
 }
 
 /// Handles a tenant in the snapshot that has a later record of its deletion.
-/// With an open offboarding that is no conflict.
+/// This is a conflict, unless the snapshot shows that the tenant was already being deleted.
 fn gone(
     state: &State,
     known: &Tenant,
@@ -274,8 +274,9 @@ fn gone(
     Some(draft)
 }
 
-/// Flags a tenant that its agent has no record of.
-/// Records arrive in order, so a later one shows that it was not hosted.
+/// Flags a tenant of the snapshot that has no record, although one of its group's agents has a record that is newer
+/// than the tenant's last change. Records arrive in revision order, so that agent would have a record of the tenant if
+/// it hosted it.
 fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
@@ -286,7 +287,7 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     Some(draft)
 }
 
-/// Fences all tenants that want the same claim, so that no two tenants that resolve can share one.
+/// Fences all tenants that want the same claim, so that a claim never resolves to more than one tenant.
 fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
     let mut wanted: BTreeMap<Claim, BTreeSet<TenantId>> = BTreeMap::new();
     for (id, draft) in drafts.iter() {

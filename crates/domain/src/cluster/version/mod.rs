@@ -4,8 +4,9 @@
 //! each node reports (min ..= max) ─► plan::plan: all reported recently ─► RaiseVersion ─► State.cluster.version
 //!                    a command of a later version is refused until then ◄───────────────────────┘
 //! ```
-//! A node that supports a version can read every command, field and format that may be written at it. Anything new
-//! needs a new version: a number in `reeve_types::version`, and a line in `tests/golden/since.txt`.
+//! A node that supports a version can read every command, field and format that may be written at that version. A new
+//! command, field or format needs a new version: a number in `reeve_types::version`, and a line in
+//! `tests/golden/since.txt`.
 
 pub mod plan;
 

@@ -105,8 +105,8 @@ pub enum SettingState {
     Overridden,
 }
 
-/// Sets and removes settings. Names and values are checked before this is proposed, so that the list of protected
-/// settings can differ between releases without their states diverging.
+/// Sets and removes settings. The proposing node checks names and values, and the state machine does not. The list of
+/// protected settings may differ between releases, so a check in the state machine could make nodes diverge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -204,8 +204,8 @@ pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) 
     }
 }
 
-/// The next of the members that are due for a restart: one at a time, the primary last, and each only while the others
-/// stream. A standby whose agent does not report restarts when it is back.
+/// The next member to restart, of those that are due. Members restart one at a time, the primary last, and each only
+/// while the others stream. A standby whose agent is not reporting is restarted after its agent returns.
 pub(super) fn next_due<'a>(
     state: &State,
     group: &'a Group,

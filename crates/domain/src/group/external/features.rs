@@ -1,5 +1,5 @@
-//! What works on an external group, given its account's capabilities. Joining, refusals, displays and the compliance
-//! report all read this table.
+//! Lists which features work on an external group, given the capabilities of Reeve's account on the provider's server.
+//! Request checks, status output and the compliance report all use this table.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -109,8 +109,8 @@ pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + us
     needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
 }
 
-/// One feature's row.
-/// An agent that cannot reach its server has measured nothing, which must not look like missing rights.
+/// One feature's row. If the agent has not measured the account's capabilities yet, returns `None` for a feature that
+/// depends on them, so that an unreachable server is not reported as missing privileges.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
         return None;

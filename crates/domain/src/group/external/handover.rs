@@ -1,7 +1,8 @@
 //! Hands an external group from its acting agent to a spare agent.
 //!
-//! A handover waits for no lease. The new acting agent takes the group's lock on the server with a higher epoch, which
-//! stops the former one. Admission is stored in the server, so tenants keep resolving.
+//! A handover does not wait for a lease to expire. The new acting agent takes the group's lock on the server with a
+//! higher epoch, which stops the former agent. The server itself stores which tenants may connect, so tenants keep
+//! resolving during a handover.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,8 +16,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// How long a spare agent must have been able to act while the acting agent was not. When a server comes back, its
-/// agents notice at different times.
+/// How long a spare agent must have been able to use the server while the acting agent was not. The delay avoids a
+/// needless handover when a server comes back and the spare agent notices first.
 pub const GRACE_MS: u64 = 5_000;
 /// The minimum time between two handovers caused by an unusable server.
 /// Each handover makes clients replace their pools.

@@ -1,6 +1,7 @@
 //! External groups: a provider runs the server, and the group's members are the agents that manage it.
 //!
-//! `Group::primary` is the acting agent, and the other members are spare agents. Such a group has no replication state.
+//! One agent at a time runs the group's operations. This acting agent is stored in `Group::primary`, and the other
+//! members are spare agents. An external group has no replication state.
 
 pub mod features;
 pub mod handover;
@@ -61,8 +62,8 @@ pub struct ExternalGroup {
     pub member_cas: BTreeMap<Name, Hash>,
     /// The last handovers, oldest first.
     pub history: Vec<Promotion>,
-    /// How many of the group's epochs changed only the acting agent. Resolutions leave them out, because clients abort
-    /// their transactions in a new epoch.
+    /// How many of the group's epochs changed only the acting agent. The epoch that clients see does not count these,
+    /// because clients abort their transactions when it rises, and the server has not changed.
     pub agent_epochs: u64,
 }
 
@@ -76,8 +77,8 @@ pub struct ProviderCa {
 }
 
 impl ProviderCa {
-    /// Keeps only the certificates of a PEM file, in a fixed order and layout. So two files with the same certificates
-    /// are equal, and a key in the file never reaches a client.
+    /// Keeps only the certificates of a PEM file, in a fixed order and layout. Two files with the same certificates
+    /// thus give equal values, and a private key in the file never reaches a client.
     pub fn parse(text: &str) -> Result<ProviderCa, String> {
         let mut certificates = BTreeSet::new();
         for block in text.split(PEM_BEGIN).skip(1) {
@@ -190,7 +191,8 @@ pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Makes a new group external. All external groups use one cluster id, so that no two of them claim the same server.
+/// Makes a new group external. All external groups use the same cluster id, even after a restore has changed the
+/// cluster's own id, so that no two of them can claim the same server.
 pub(super) fn create(state: &mut State, group: &Name) {
     let first = state.external_groups.values().next();
     let external = ExternalGroup {
@@ -209,7 +211,7 @@ pub fn has_ca(state: &State, group: &Group, agent: &Name, ca: &ProviderCa) -> bo
 }
 
 /// Stores an agent's facts.
-/// The acting agent's new CA or incarnation begins a new epoch, so that clients replace their pools.
+/// If the acting agent reports a new CA or incarnation, a new epoch begins, so that clients replace their pools.
 pub(super) fn report(
     state: &mut State,
     at: Stamp,
@@ -280,7 +282,7 @@ impl ExternalGroup {
         ExternalGroup { ca: None, ..self.clone() }
     }
 
-    /// Completes a record with the CA that State has, if the record's acting agent trusts the same one.
+    /// Adds the CA from State to a value that came from an agent's record, if the acting agent trusts that same CA.
     pub(crate) fn with_ca_of(mut self, state: &State, group: &Group) -> ExternalGroup {
         let trusted = self.member_cas.get(&group.primary);
         let known = state.external_ca(&group.name);

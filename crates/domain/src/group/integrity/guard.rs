@@ -31,13 +31,14 @@ fn only_on<'a>(state: &'a State, member: &Name, other: &'a Name) -> impl Iterato
         .filter(move |database| damage(state, other, database).is_none())
 }
 
-/// A database that is damaged on a standby and not on its primary. Such a standby counts as unhealthy: it gets no
-/// readers, is no target of a switchover, and is promoted only if no healthy standby can be.
+/// A database that is damaged on a standby and not on its primary. Such a standby counts as unhealthy: clients do not
+/// read from it, it cannot be the target of a switchover, and it is promoted only if no healthy standby can be.
 pub fn standby_fault<'a>(state: &'a State, group: &'a Group, standby: &Name) -> Option<&'a str> {
     only_on(state, standby, &group.primary).next()
 }
 
-/// Whether a new clone of the group's leader would replace a member's healthy database with a damaged one.
+/// Whether cloning this member again from the primary would replace a healthy database with a damaged one. During a
+/// promotion, the candidate counts as the primary.
 pub fn must_keep_data(state: &State, group: &Group, member: &Name) -> bool {
     let replication = state.replication_of(group);
     let leader = replication.leader(group);

@@ -3,7 +3,8 @@
 //! ```text
 //! agents ─► Reports (the leader's memory) ─► plan ─► ReportDamage ─► State ─► alerts, tenant status, guards
 //! ```
-//! Only damage is in State, so that it outlasts a crash of PostgreSQL, the loss of the agent's files and a new leader.
+//! The results of checks stay in the leader's memory. Damage that a check found is committed to State, so that it is
+//! still known after a crash of PostgreSQL, the loss of the agent's files or a change of leader.
 
 pub mod guard;
 mod reports;
@@ -39,7 +40,7 @@ pub type Damaged = BTreeMap<String, Damage>;
 #[serde(deny_unknown_fields)]
 pub struct Damage {
     pub since: Stamp,
-    /// Names relations, and never holds their data.
+    /// Names the damaged relations. It never contains their data.
     pub detail: String,
 }
 

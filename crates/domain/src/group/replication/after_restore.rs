@@ -51,7 +51,8 @@ impl<'a> Planner<'a> {
         if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
             return None;
         }
-        // An election is already under way: the restore raised only the group's epoch, and only an election copies it.
+        // Continue an election that began after the restore. The epochs show that one did: the restore raises only the
+        // group's epoch, and only an election makes the replication epoch equal to it again.
         if !replication.has_primary() && replication.epoch == self.group.epoch {
             return None;
         }

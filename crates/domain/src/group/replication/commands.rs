@@ -176,7 +176,8 @@ impl Replication {
             Action::ForceDurability(durability) => {
                 self.durability = *durability;
                 let election = Election { cause: Cause::Forced, target: None, shutdown_lsn: None, began: at };
-                // The group may have resumed since the leader reviewed this.
+                // Force an election only if the group still waits after a restore. It may have resumed since the
+                // registry's leader checked this command.
                 if self.is_restored() {
                     self.apply(group, Transition::Elect(election), at, revision);
                 }

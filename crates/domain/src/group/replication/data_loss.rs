@@ -1,7 +1,7 @@
 //! Refuses operators' commands that would discard acknowledged commits, unless the loss is accepted.
 //!
-//! A failover checks this itself.
-//! The other commands depend on the members' reports, so the registry's leader checks them before it proposes them.
+//! The state machine checks this for a failover. The risk of the other commands depends on the members' reports, which
+//! are not in State, so the registry's leader checks those commands here before it proposes them.
 
 use super::commands::Action;
 use super::{Durability, Observation, Phase, Quorum, Replication, Role};
@@ -59,7 +59,7 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
             Some(lagging())
         }
         Action::Resume if would_promote_lagging && is_async && replication.pause.is_some() => Some(lagging()),
-        // The state machine refuses these during an election, and for anything but a standby.
+        // Skip the cases that the state machine refuses anyway: during an election, or for a member that is no standby.
         Action::RemoveMember(name) | Action::Reinit(name)
             if replication.phase == Phase::Steady
                 && name != primary

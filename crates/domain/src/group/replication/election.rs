@@ -11,7 +11,7 @@ use super::{
 use crate::ids::Epoch;
 use crate::values::Name;
 
-/// How long an election waits for a standby that is alive, before it takes a second choice.
+/// How long an election waits for a running standby to report its position, before it chooses another member.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
 /// The grace period after an operator's command.
 /// It is longer because the operator wants a standby, not the old primary.
@@ -40,7 +40,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// A standby if one is safe, or else the old primary, which has every commit.
+    /// Chooses a standby if one is safe to promote. Otherwise chooses the old primary, which has every commit.
     fn choose(&self, election: &Election) -> Choice<'a> {
         if self.replication.is_restored() && election.target.is_none() {
             return self.choose_after_restore(election);
@@ -70,7 +70,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A standby that has every commit that waited for a standby, once the old primary cannot write any more.
+    /// Chooses a standby that has every synchronous commit, once the old primary can no longer write.
     fn safe_standby(&self, election: &Election) -> Choice<'a> {
         let is_target = |name: &Name| election.target.as_ref() == Some(name);
         if let Some(shutdown_lsn) = election.shutdown_lsn {
@@ -93,7 +93,8 @@ impl<'a> Planner<'a> {
             if let Some((name, position)) = best.filter(|_| self.is_fenced() || self.is_lease_expired()) {
                 return Ok((name, position.lsn));
             }
-            // The old primary can take over again. Without synchronous standbys, only it is known to have every commit.
+            // No standby is known to have the final WAL. Refuse if the old primary is there to take over again. Also
+            // refuse if commits were asynchronous, because then only the old primary is known to have all of them.
             let is_old_alive = self.seen.reports.contains_key(&self.group.primary);
             if (is_old_alive && is_in_grace) || !self.replication.is_synchronous() {
                 return Err(Blocker::FinalWalMissing);
@@ -106,7 +107,8 @@ impl<'a> Planner<'a> {
         if !(self.is_fenced() || (self.is_lease_expired() && is_cut_off)) {
             return Err(Blocker::LeaseValid);
         }
-        // The longest WAL has every commit: a diverged quorum member's WAL ends before the primary's first commit.
+        // The candidate with the longest WAL has every commit. A quorum member that has diverged cannot be that
+        // candidate, because its WAL ends before the old primary's first commit.
         let candidates = self.positions().filter(|(name, _)| self.is_in_quorum(name));
         let best = candidates.max_by_key(|(name, position)| {
             (
@@ -143,14 +145,15 @@ impl<'a> Planner<'a> {
         let are_others_quiet = waited_ms >= FORCED_WAIT_MAX_MS || !self.standbys().any(may_extend_lease);
         let is_stopped =
             self.is_fenced() || (self.is_lease_expired() && self.is_quiet(name) && are_others_quiet);
-        // Waiting out a lease also lets every standby that is alive report.
+        // Always wait for the length of a lease, which also gives every running standby time to report.
         (waited_ms >= LEASE_EXPIRED_MS && is_stopped)
             .then_some((name, position.lsn))
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// The candidate of an abandoned promotion. It is as safe as when it was chosen, because no client has written
-    /// since. That may be impossible to prove again, because members that began to copy from it report no position.
+    /// The candidate of an abandoned promotion. It is still as safe as when it was chosen, because no client has
+    /// written since. The usual checks may be unable to show that again, because the members that began to copy from
+    /// the candidate report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
@@ -172,9 +175,9 @@ impl<'a> Planner<'a> {
             && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
     }
 
-    /// Whether a switchover should briefly wait for a second standby, although it needs only its target's report. A
-    /// primary promoted without a quorum must finish a checkpoint before it can adopt one, which takes longer than this
-    /// wait.
+    /// Whether a switchover should briefly wait for a second standby to report, although it needs only its target's
+    /// report. With that standby, the target has a quorum from the start. Without a quorum, the new primary must finish
+    /// a checkpoint before it can adopt one, which takes longer than this wait.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
         let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
@@ -220,8 +223,8 @@ impl<'a> Planner<'a> {
         history.take_while(|promotion| promotion.timeline.is_none())
     }
 
-    /// A member's failed promotions, divided by two. So each candidate gets a second try, because changing the
-    /// candidate makes members clone again.
+    /// Half the number of a member's failed promotions, rounded down. Halving gives each candidate a second try, which
+    /// is worthwhile because changing the candidate forces members to be cloned again.
     pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }

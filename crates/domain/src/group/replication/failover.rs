@@ -57,8 +57,9 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     Ok(change)
 }
 
-/// Whether the promotion under way replaces a primary that was asked to stop, by a restart or through its agent. The
-/// election keeps its own cause, so that a pause of automatic failover still applies to it.
+/// Whether the promotion under way replaces a primary that was shut down on purpose, for a restart or through its
+/// agent. Such a promotion is recorded as a switchover afterwards. The election itself keeps the cause
+/// `PrimaryStopped`, so that a pause of automatic failover still applies to it.
 fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
     let phase = state.replication.get(group).map(|replication| &replication.phase);
     state.cluster.version >= version::RELEASE_0_3

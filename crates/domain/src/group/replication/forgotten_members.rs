@@ -13,7 +13,7 @@ use crate::ids::Revision;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Empty except between a restore and the group's next confirmed primary.
+/// The forgotten members of one group. Empty except between a restore and the group's next confirmed primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Forgotten {
@@ -40,7 +40,7 @@ impl Replication {
     }
 
     pub(super) fn await_members(&mut self, names: BTreeSet<Name>, revision: Revision) {
-        // The restore could not mark a group that had never had a standby.
+        // A group that had never had a standby had no replication state, so the restore could not mark it as restored.
         if !self.is_restored() {
             self.forget_quorum(revision);
         }
@@ -55,8 +55,8 @@ impl Replication {
     }
 }
 
-/// The unknown members that reports name, and that the group must now wait for. Empty while a primary runs, because it
-/// has every commit.
+/// The members that appear in reports but are unknown to the registry, and that the group must now wait for. Empty
+/// while a primary runs, because a running primary has every commit.
 pub fn members_to_await(state: &State, group: &Group, seen: &Observation) -> BTreeSet<Name> {
     let is_restored = match state.replication.get(&group.name) {
         Some(replication) => replication.is_restored(),

@@ -10,8 +10,8 @@ use crate::values::Name;
 const CUT_OFF_MS: u64 = 10_000;
 
 impl Planner<'_> {
-    /// Whether a primary that still runs cannot commit, and a standby could. The election stops the primary, so it
-    /// begins only if it can end with a better one.
+    /// Whether a primary that still runs cannot commit, and a standby could. An election stops the primary, so one
+    /// begins only if a healthy standby can be promoted.
     pub(super) fn should_replace(&self, primary: &Report) -> bool {
         let quorum = self.replication.wanted_quorum().standbys;
         let is_standby = |name: &Name| self.report(name).is_some_and(|report| report.role == Role::Standby);
@@ -32,8 +32,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a strict primary has lost all local standbys.
-    /// Two must be healthy, since its successor needs a standby too.
+    /// Whether the primary of a strict group has lost contact with all standbys in its region. At least two of them
+    /// must be healthy: one to be promoted, and one to be the new primary's synchronous standby.
     fn is_cut_off(&self, primary: &Report) -> bool {
         let (replication, name) = (self.replication, &self.group.primary);
         let local = || {
@@ -54,7 +54,8 @@ impl Planner<'_> {
     }
 
     /// Removes unhealthy standbys from a quorum, where they would block clients' commits and delay an election. If all
-    /// standbys of a strict group are unhealthy, they stay, since they still keep commits safe.
+    /// standbys of a strict group are unhealthy, they stay in the quorum, because they still hold a copy of each
+    /// commit.
     pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>, durability: Durability) {
         if durability != Durability::Strict || !standbys.iter().all(|name| self.is_unhealthy(name)) {
             standbys.retain(|name| !self.is_unhealthy(name));
@@ -69,8 +70,8 @@ impl Planner<'_> {
         report.left_history_at.is_none() || *name == self.group.primary || is_forced
     }
 
-    /// Whether a standby has diverged from the primary, and a candidate has all WAL that it acknowledged before
-    /// diverging.
+    /// Whether this standby has diverged from the primary, and another standby has all the WAL that this one had
+    /// acknowledged before it diverged.
     pub(super) fn is_superseded(&self, name: &Name) -> bool {
         let members = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         let reports = members.filter_map(|member| self.report(member));

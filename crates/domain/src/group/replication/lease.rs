@@ -34,7 +34,7 @@ impl Lease {
         *self == Lease::default()
     }
 
-    /// How long others wait before they consider it expired. Clocks may differ in rate by 1 %.
+    /// How long other members wait before they consider the lease expired. Clocks may differ in rate by 1 %.
     pub fn expired_ms(&self) -> u64 {
         self.in_force_ms + self.in_force_ms / 100
     }

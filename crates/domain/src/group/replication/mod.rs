@@ -54,7 +54,7 @@ pub struct Replication {
     /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary
     /// should use the last one; the others are dropped once it confirms that it does.
     pub quorums: Vec<Quorum>,
-    /// When the wanted quorum last changed. The primary confirms it by this number.
+    /// When the wanted quorum last changed. The primary confirms a quorum by reporting this revision.
     pub quorum_revision: Revision,
     /// Each member's region.
     pub regions: BTreeMap<Name, Name>,
@@ -234,7 +234,7 @@ impl Replication {
         matches!(self.phase, Phase::Steady | Phase::Switchover { .. })
     }
 
-    /// The quorum that the leader should use.
+    /// The quorum that the primary, or the candidate being promoted, should use.
     pub fn wanted_quorum(&self) -> Quorum {
         match &self.phase {
             Phase::Promoting { quorum, .. } => quorum.clone(),
@@ -273,10 +273,10 @@ impl Replication {
         self.pause.as_ref().is_some_and(|pause| now < pause.until)
     }
 
-    /// The epochs of promotions that a later promoted member may have missed. The two members may have chosen the same
-    /// timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later
-    /// epoch than all of these. Even a member whose agent missed such an epoch is affected, because a standby follows
-    /// its upstream to a new timeline by itself.
+    /// The epochs of promotions that the next promoted member may have missed. Both promotions may then have chosen the
+    /// same timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a
+    /// later epoch than all of these. That holds even if the member's agent never saw such an epoch, because a
+    /// standby's PostgreSQL follows its upstream to a new timeline by itself.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),
@@ -308,9 +308,10 @@ impl Replication {
         }
     }
 
-    /// After a restore of the registry, the primary may be using any quorum. Until it confirms one, no standby is safe.
+    /// Marks the quorum as unknown, as after a restore of the registry. The primary may be using any quorum, so no
+    /// standby is safe to promote until the primary has confirmed one.
     pub fn forget_quorum(&mut self, revision: Revision) {
-        // Clients may have written since these attempts, so their candidates are no longer known to be safe.
+        // Drop the abandoned promotions. Clients may have written since, so their candidates may no longer be safe.
         while let Some(attempt) = self.history.pop_if(|promotion| promotion.timeline.is_none()) {
             self.abandoned = self.abandoned.max(Some(attempt.epoch));
         }

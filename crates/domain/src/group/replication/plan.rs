@@ -11,13 +11,13 @@ use crate::group::Group;
 use crate::ids::Stamp;
 use crate::values::Name;
 
-/// A standby that has been stalled for this long leaves the quorum and gets no readers.
+/// A standby that has been stalled for this long leaves the quorum, and clients stop reading from it.
 const STALLED_MAX_MS: u64 = 2_000;
 /// A switchover is cancelled when its target has received no WAL for this long. The primary serves meanwhile.
 const TARGET_AWAY_MAX_MS: u64 = 30_000;
-/// A standby joins the quorum or gets readers only while its lag is below this.
+/// A standby joins the quorum, or starts serving reads, only while its lag is below this.
 pub(super) const CAUGHT_UP_BYTES: u64 = 16 << 20;
-/// A standby that lags by more than this loses its readers.
+/// Clients stop reading from a standby that lags by more than this.
 const READ_LAG_MAX_BYTES: u64 = 64 << 20;
 
 /// What the registry should do about one group.
@@ -136,7 +136,8 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// A registry that was restored from a backup does not know of later failovers.
+    /// Adopts a primary that reports a later epoch. This happens when the registry was restored from a backup that
+    /// predates a failover.
     fn newer_primary(&self) -> Option<Transition> {
         let reports = self.seen.reports.iter();
         let (name, report) =
@@ -224,7 +225,8 @@ impl<'a> Planner<'a> {
         if quorum != replication.wanted_quorum() {
             return Some(Transition::ChangeQuorum(quorum));
         }
-        // An adopted primary's quorum may name a member whose WAL is longer, and has diverged.
+        // Confirm the quorum only when all of its standbys stream. The quorum that was guessed for an adopted primary
+        // may name a member whose WAL is longer and has diverged.
         let is_streaming = |name| report.standbys.get(name).is_some_and(|status| status.streaming);
         if replication.quorums.len() > 1
             && report.quorum_revision == Some(replication.quorum_revision)

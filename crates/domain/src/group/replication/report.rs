@@ -24,7 +24,7 @@ pub enum Role {
     /// PostgreSQL has no process left, and will not start as a primary without the registry's order.
     #[default]
     Stopped,
-    /// It runs as a primary, or may do so: also while it is being promoted or stopped.
+    /// It runs as a primary, or may be doing so, as while it is being promoted or stopped.
     Primary,
     /// It runs, or is starting, as a standby.
     Standby,
@@ -35,7 +35,7 @@ pub enum Role {
 /// The end of a standby's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The last epoch in which it was promoted, or was seen to stream or copy from the leader.
+    /// The last epoch in which the member was promoted, or was seen to stream or copy from the primary.
     pub wal_epoch: Epoch,
     pub lsn: Lsn,
 }
@@ -43,7 +43,7 @@ pub struct Position {
 /// One member's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The newest [`Replication::epoch`](super::Replication::epoch) that it has saved. It obeys no older one.
+    /// The newest [`Replication::epoch`](super::Replication::epoch) that the member has saved. It ignores older epochs.
     pub epoch: Epoch,
     pub role: Role,
     pub timeline: u32,
@@ -56,7 +56,8 @@ pub struct Report {
     pub shutdown_lsn: Option<Lsn>,
     /// A candidate has given up its promotion in this epoch.
     pub promotion_failed: bool,
-    /// For a primary: the revision of the only quorum that it uses, once those standbys have flushed all earlier WAL.
+    /// For a primary: the revision of its quorum. Set once it uses no other quorum, and the standbys in this quorum
+    /// have flushed all WAL from before the change.
     pub quorum_revision: Option<Revision>,
     /// A new client could not log in and commit, or a standby does not replay its primary's WAL.
     pub is_unhealthy: bool,

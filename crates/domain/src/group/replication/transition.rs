@@ -198,7 +198,8 @@ impl Replication {
             }
             Transition::SetReadable(names) => self.readable = names,
             Transition::Adopt { primary, epoch } => {
-                // Its quorum is not known. Naming every local standby keeps its commits synchronous meanwhile.
+                // The adopted primary's quorum is not known. Until it is, use every standby in the primary's region, so
+                // that commits stay synchronous.
                 let mut standbys: BTreeSet<Name> = self.regions.keys().cloned().collect();
                 standbys.retain(|name| *name != primary && self.share_region(name, &primary));
                 let synchronous = !standbys.is_empty() && self.wanted_quorum().synchronous;

@@ -24,8 +24,8 @@ pub fn is_outdated(member: &Member) -> bool {
     member.facts.config.as_ref().is_some_and(|status| status.programs_replaced)
 }
 
-/// Whether a member is restarted automatically for `wal_level = logical`. That needs a maintenance window, so that
-/// creating a stream causes no outage by surprise.
+/// Whether a member is due for an automatic restart to apply `wal_level = logical`. This happens only in a group that
+/// has a maintenance window, so that creating a change stream causes no unexpected outage.
 pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool {
     let config = state.group_configs.get(&group.name);
     let status = member.facts.config.as_ref();

@@ -29,8 +29,8 @@ pub const COLLATION_LIBRARIES: [(&str, CollationVersion); 2] = [
     ("libc", |software| software.libc_collation.as_str()),
 ];
 
-/// Names each member's version of the libraries that differ within a group. A standby has its primary's indexes, so it
-/// may then give wrong results. Members that report no version are left out.
+/// Lists each member's version of the collation libraries that differ within a group. A standby uses indexes that its
+/// primary sorted, so with another version it may give wrong results. Members that report no version are left out.
 pub fn collation_mismatch(group: &Group) -> Option<String> {
     let differing = COLLATION_LIBRARIES.iter().filter_map(|(library, version_of)| {
         let members = group.members.iter();

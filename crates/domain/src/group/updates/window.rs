@@ -12,7 +12,7 @@ const DAY_MINUTES: u16 = 24 * 60;
 /// 1 January 1970 was a Thursday.
 const FIRST_WEEKDAY: u64 = 3;
 
-/// A window that ends before it begins runs into the next day.
+/// A maintenance window. If its end time is earlier than its start time, it runs into the next day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Window {

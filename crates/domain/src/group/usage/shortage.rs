@@ -61,7 +61,8 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     changed.collect()
 }
 
-/// A group's shortage. A known one stays while its member sends no report, unless that member can no longer report it.
+/// A group's shortage. A known shortage stays while its member sends no report. It ends if the member's agent no longer
+/// has the capability to report usage.
 fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) -> Option<Shortage> {
     for member in &group.members {
         let shortage = Shortage::Disk(member.name.clone());
@@ -83,7 +84,7 @@ fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) 
 }
 
 /// Whether a disk is short of space.
-/// A shortage ends only 10% above the threshold, so that flapping does not fill the log.
+/// A shortage ends only when free space is 10% above the threshold, so that flapping does not fill the Raft log.
 fn is_short(disk: &Disk, was_short: bool) -> bool {
     let margin = if was_short { disk.min_free_bytes / 10 } else { 0 };
     matches!(disk.purpose, Purpose::Data | Purpose::Wal)

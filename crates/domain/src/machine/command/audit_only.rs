@@ -16,7 +16,7 @@ pub const CREDENTIAL_READ: &str = "credential.read";
 pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
 /// An admin token is about to be created with the root key.
 pub const ADMIN_RECOVER: &str = "admin.recover";
-/// A session of a tenant is about to be signalled.
+/// One of a tenant's database sessions is about to be cancelled or terminated.
 pub const SESSION_CANCEL: &str = "session.cancel";
 /// The audit action of a request for integrity checks.
 pub const INTEGRITY_CHECK: &str = "integrity.check";

@@ -1,6 +1,6 @@
 //! The commands of the state machine: how each is applied and described, and its result.
 //!
-//! A subject with several commands has an enum of its own, with its own `apply` and `describe`.
+//! A module with several commands has an enum of its own, with its own `apply` and `describe`.
 
 pub mod audit_only;
 mod description;
@@ -34,7 +34,7 @@ use crate::tenant::readiness::{self, ReportReadiness};
 use crate::tenant::{self, Create, Delete, Update};
 use crate::values::Name;
 
-/// One command. A new feature adds a variant here, and a function in its subject's module.
+/// One command. A new feature adds a variant here, and a function in the feature's own module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(
@@ -86,7 +86,7 @@ pub enum Command {
     /// Records that a service is about to receive the current password.
     ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
-    /// Starts an operation that waits only for operations on unreachable servers in its region.
+    /// Starts a queued operation that is held back only by operations on unreachable servers in its region.
     BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
@@ -522,7 +522,7 @@ impl Command {
 }
 
 /// A command's result. It holds only ids; callers read the objects from State at the answer's revision or later.
-/// Results are saved for a day, so a rare large variant must not make the others larger.
+/// Results are kept in memory for a day, so the rare large variants are boxed to keep the enum small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Answer {

@@ -17,7 +17,7 @@ pub enum Executor {
     /// The primary of the tenant's group.
     #[default]
     Primary,
-    /// A standby of the tenant's group if there is one, and its primary after a failed attempt.
+    /// A standby of the tenant's group. The primary runs the step if no standby can, or after a failed attempt.
     Standby,
     PrimaryOf(Name),
 }
@@ -101,7 +101,7 @@ pub(super) fn assign(state: &State, operation: &mut Operation) {
     }
 }
 
-/// The standby that has the open step, with its group.
+/// The standby that is running the operation's open step, with its group.
 pub(crate) fn standby_at_work<'a>(
     state: &'a State,
     operation: &'a Operation,
@@ -116,12 +116,12 @@ pub(crate) fn standby_at_work<'a>(
     }
 }
 
-/// Whether the open step is with a standby that is down or too far behind.
+/// Whether the open step is assigned to a standby that is down or too far behind.
 pub(crate) fn has_lost_its_standby(state: &State, operation: &Operation) -> bool {
     standby_at_work(state, operation).is_some_and(|(group, standby)| !serves_reads(state, group, standby))
 }
 
-/// Whether a standby can run a step. Standbys in other regions are excluded, because they may not reach the store.
+/// Whether a standby can run a step. Standbys in other regions cannot, because they may not reach the backup store.
 fn serves_reads(state: &State, group: &Group, standby: &Name) -> bool {
     let is_ready = |m: &Member| m.name == *standby && m.status == MemberStatus::Ready;
     let replication = state.replication.get(&group.name);

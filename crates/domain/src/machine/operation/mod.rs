@@ -6,9 +6,11 @@
 //!    └──(a step failed, or cancelled)──► undoing ──(absence verified)──► undone
 //!                                           └──(attempts used up)──► stuck: waits for an operator
 //! ```
-//! A scan is read-only: when it fails there is nothing to undo, and it is undone at once. A requested change to a
-//! tenant is stored in the operation, and is copied to the tenant only when it has taken effect. Undoing it restores
-//! what the tenant still records.
+//! An operation "holds" a tenant when it has locked that tenant; only one operation can do so at a time.
+//!
+//! A scan is read-only, so a failed scan becomes `undone` at once. A change to a tenant, such as a new allowlist, is
+//! stored in the operation and is copied to the tenant's row only when it has taken effect. An undo therefore restores
+//! the values that are still in the row.
 
 mod executor;
 pub mod plan;
@@ -162,7 +164,8 @@ impl Kind {
         }
     }
 
-    /// Whether it keeps other operations from the tenant's database. A plan only reads the catalog.
+    /// Whether it keeps other operations from using the tenant's database. Planning a move does not, because it only
+    /// reads the system catalogs.
     pub(crate) fn locks_database(self) -> bool {
         self.lock() != Lock::Tenant && self != Kind::PlanMove
     }
@@ -244,7 +247,7 @@ impl Operation {
         matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
     }
 
-    /// Whether it is an online move. One that is still being planned may yet become offline.
+    /// Whether it is an online move. A move that is still being planned may later fall back to an offline move.
     pub fn is_online_move(&self) -> bool {
         self.step(Goal::FollowChanges).is_some()
     }

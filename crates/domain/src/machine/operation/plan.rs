@@ -36,7 +36,7 @@ pub struct Order {
 /// What the leader should do about one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationDecision {
-    /// Its step is with an agent that is alive.
+    /// Its step is assigned to an agent that is alive.
     AtWork { agent: Name },
     /// It must wait, for this reason.
     Wait(Reason),
@@ -207,7 +207,7 @@ pub fn decide_next(
     if let Some(group) = group.filter(|group| !state.is_steady(&group.name)) {
         match state.external_server(group) {
             None => return Some(OperationDecision::Wait(Reason::NoPrimary(group.name.clone()))),
-            // What a silent agent last reported may be out of date.
+            // Do not report the server as the problem if its agent is silent: the agent's last report may be stale.
             Some(_) if !liveness.hears(agent, now) => {}
             Some(server) => {
                 return Some(OperationDecision::Wait(Reason::ServerUnusable {

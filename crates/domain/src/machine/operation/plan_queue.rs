@@ -19,9 +19,11 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
     Load::of(state, |_| true).full(state, operation).map(Reason::Room)
 }
 
-/// The queued operations that the leader should start. The state machine starts operations itself when there is
-/// capacity, but it does not see heartbeats, so a region would stall if unreachable servers held all of its capacity.
-/// Call this only after agents have had time to send the leader a heartbeat.
+/// The queued operations that the leader should start. Normally the state machine starts an operation itself when there
+/// is capacity. It does not see heartbeats, though, so operations on unreachable servers could use up a region's limit
+/// and stall the region. This function does not count those operations.
+///
+/// Call it only after agents have had time to send the leader a heartbeat.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {
     if state.queued.is_empty() {
         return Vec::new();

@@ -4,8 +4,8 @@
 //! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(capacity)──► running
 //!                      └──(its change is no longer possible)──► undone
 //! ```
-//! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of
-//! capacity.
+//! An operation "holds" a tenant when it has locked that tenant. An operation with a shared lock, such as a backup,
+//! does not lock its tenant. It waits only until the database is free and its server is below `SHARED_PER_SERVER`.
 //!
 //! Among the operations that could start, the highest priority goes first, and then the oldest.
 
@@ -88,7 +88,7 @@ pub const QUEUED_MAX: usize = 10_000;
 pub const QUEUED_URGENT_MAX: usize = 1_000;
 /// The most operations that may queue behind the one that holds a tenant.
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
-/// Operations with a shared lock, such as backups, that run on one server. They do not count towards [`Limits`].
+/// The most operations with a shared lock, such as backups, on one server. They do not count towards [`Limits`].
 pub const SHARED_PER_SERVER: u32 = 4;
 /// The reason of a queued operation whose tenant is gone, or is in a state that no longer allows it.
 pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
@@ -195,7 +195,8 @@ pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Resul
     preempted.map_or(Ok(()), |preempted| report::preempt(state, at, &preempted, &id))
 }
 
-/// The background operation that is using the database which this one needs. A restore must not wait for a drill.
+/// The background operation that must be preempted, because it uses the database that `to` needs. For example, a
+/// restore must not wait for a drill.
 fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     if to.priority == Priority::Background || !to.kind.locks_database() {
         return None;
@@ -272,7 +273,7 @@ fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refus
         return task::hold(state, at, &operation.tenant, &operation.id, task);
     }
     if operation.kind == Kind::Allow {
-        // It may have waited for a move.
+        // Check again: while this waited, a move may have taken the tenant to a group without allowlists.
         let tenant = state.tenant(&operation.tenant)?;
         features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
     }
@@ -298,10 +299,11 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     state.store_operation(operation);
 }
 
-/// Ends operations after a registry restore. A queued one may have been cancelled after the snapshot, so it must be
-/// requested again. It stays queued only if it already holds its tenant and is not an offboarding.
+/// Ends open operations after a registry restore. A queued operation may have been cancelled after the snapshot, so it
+/// is ended and must be requested again. The exception is one that already holds its tenant and does not delete it.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
-    // A task may have finished after the snapshot. Repeating or undoing its steps would then replace live data.
+    // Abandon the operations that have a task, except deletions that have begun. Such an operation may have finished
+    // after the snapshot, and repeating or undoing its steps would then replace live data.
     let why = "it was open in the backup that the registry was restored from; check its tenant";
     let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
     report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));

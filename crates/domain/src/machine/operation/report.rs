@@ -49,8 +49,8 @@ pub enum Outcome {
 
 /// The most attempts before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
-/// The most attempts while an external server is lost or read-only. They take 40 s, enough for the agent to report the
-/// outage. After that report, attempts are not counted.
+/// The most attempts while an external server is unreachable or read-only. They take 40 s, which is enough for the
+/// agent to report the outage. After that report, attempts are not counted.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 /// The most attempts at an undo, or at a step that cannot be undone, before the operation is stuck.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
@@ -64,7 +64,7 @@ pub const PREEMPTED: &str = "PREEMPTED";
 const WAITS: &str = "waits for a person: ";
 /// The longest line of proof or error kept.
 pub const LINE_BYTES_MAX: usize = 400;
-/// The longest error kept since cluster version 9: that of a migration names a file, a line and PostgreSQL's message.
+/// The longest error kept since cluster version 9. A migration's error holds a file, a line and PostgreSQL's message.
 const ERROR_BYTES_MAX: usize = 2_000;
 
 /// Whether a report would change nothing, because its attempt has ended. It then need not be proposed.
@@ -115,7 +115,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     let index = operation.cursor;
     let step = &mut operation.steps[index];
     if step.goal == Goal::FollowChanges && direction == Direction::Forward {
-        // This step can retry for days. Keep only the last attempt's proof, so that it fits.
+        // This step can retry for days. Keep only the last attempt's proof, so that earlier lines do not crowd it out.
         step.proof.clear();
     }
     step.proof.extend(report.proof.iter().map(|line| clip(line)));
@@ -140,7 +140,8 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
                 Direction::Undo => advance(state, at, &mut operation)?,
             }
         }
-        // Only the agent knows that nothing was swapped. After a timeout it may have been, so the swap is tried again.
+        // A swap is undone only if the agent reports that it failed, because only the agent knows that nothing was
+        // swapped. After a timeout the swap may have happened, so it is tried again instead.
         Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
             give_up(state, at, &mut operation, &report.code)?
         }

@@ -17,7 +17,7 @@ pub struct Step {
     pub attempt: u32,
     /// The number of the first attempt since the step was opened.
     pub first_attempt: u32,
-    /// The highest number of an undo attempt. A second undo continues from it.
+    /// The highest attempt number that an undo of this step has used. A later undo continues from that number.
     pub tried_back: u32,
     pub started: Option<Stamp>,
     pub ended: Option<Stamp>,
@@ -62,7 +62,7 @@ pub enum Goal {
     TakeBackup,
     VerifyBackup,
     DeleteBackups,
-    /// A side database is loaded and verified.
+    /// A side database (one that exists next to the tenant's own, under another name) is loaded and verified.
     LoadDatabase,
     /// A side database has replaced the tenant's database, and the former one is kept.
     SwapDatabase,
@@ -84,11 +84,11 @@ pub enum Goal {
     CompareBackup,
     /// A lost group's server is restored and replayed next to the target's own.
     RestoreServer,
-    /// The target runs that server in place of its own.
+    /// The target group runs the restored server in place of its own.
     ReplaceServer,
-    /// The tenant's database in that server has the registry's credential.
+    /// The tenant's database in the restored server has the registry's credential.
     AdoptDatabase,
-    /// The command of the operation's actor has migrated the database.
+    /// The migration command that the operation's actor supplied has run on the database.
     RunCommand,
     /// The server and some stores hold nothing of a deleted tenant.
     EraseTenant,
@@ -98,7 +98,7 @@ pub enum Goal {
     PublishChanges,
     /// The source has no slot or publication of the move.
     UnpublishChanges,
-    /// The copy has a temporary login and a position.
+    /// The copy on the target has a temporary login and a start position for applying the source's changes.
     AdmitChanges,
     /// The source is closed, and the copy has all of its changes.
     FollowChanges,
@@ -229,7 +229,7 @@ impl Goal {
                 | Goal::AdoptDatabase
                 | Goal::PublishChanges
                 | Goal::FollowChanges
-                // The undo of these stops the work.
+                // These leave nothing behind, but need an undo to stop work that is still running.
                 | Goal::TakeBackup
                 | Goal::VerifyBackup
                 | Goal::CompareBackup
@@ -392,7 +392,7 @@ pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
         Kind::Scan => &[Goal::Audit, Goal::Probe],
         Kind::Allow => &[Goal::ChangeDoors, Goal::KeepDoors],
         Kind::Rotate => &[Goal::PrepareLogin, Goal::PublishCredential, Goal::DrainClients, Goal::RetireLogin],
-        // The others choose their steps when they start.
+        // The other kinds choose their steps when they start.
         _ => &[],
     };
     goals.iter().map(|goal| Step::new(*goal, goal.assignee(agent))).collect()

@@ -134,7 +134,7 @@ pub(crate) trait Workflow {
     /// Called when the operation has ended, before its tenant is released. The status is `Stuck` if it was abandoned.
     fn ended(&self, _state: &mut State, _at: Stamp, _operation: &Operation) {}
 
-    /// Whether the undo of this step is left out, because that of an earlier step covers it.
+    /// Whether this step's undo is skipped, because the undo of an earlier step also reverses this one.
     fn skips_undo(&self, _goal: Goal) -> bool {
         false
     }
@@ -144,7 +144,7 @@ pub(crate) trait Workflow {
         None
     }
 
-    /// The backups that it reads, writes or deletes. They do not expire, and its agent may open them.
+    /// The backups that it reads, writes or deletes. They do not expire meanwhile, and its agent gets their keys.
     fn backups(&self) -> &[BackupRef] {
         &[]
     }
@@ -280,7 +280,8 @@ pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
     if let Some(task) = &operation.task {
         task.workflow().ended(state, at, operation);
     }
-    // Drop masking rules: they can take megabytes, and State holds many ended operations. Release 0.2 keeps them.
+    // Drop the masking rules: they can take megabytes, and State holds many ended operations. Nodes of release 0.2 keep
+    // them, so this must wait until the cluster version rules those nodes out.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3
         && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
         | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()

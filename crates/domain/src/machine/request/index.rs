@@ -15,7 +15,7 @@ pub(super) struct ByOwner(pub(super) Arc<RequestRecord>);
 pub(super) struct ByTime(pub(super) Arc<RequestRecord>);
 
 /// Orders by principal and request id.
-/// Neighbours usually share one long principal string, so pointers are compared first.
+/// Adjacent results usually share one long principal string, so the strings' pointers are compared first.
 pub(super) fn by_owner(one: (&str, &str), other: (&str, &str)) -> Ordering {
     match std::ptr::eq(one.0, other.0) {
         true => one.1.cmp(other.1),

@@ -44,7 +44,7 @@ pub struct State {
     pub next_node: NodeId,
     pub regions: OrdMap<Name, Region>,
     pub groups: OrdMap<Name, Group>,
-    /// Tenants, like operations, are behind an `Arc`, because the map copies an entry's neighbours with each change.
+    /// Tenants and operations are behind an `Arc`, because each change to the map copies the adjacent entries.
     #[serde(deserialize_with = "packed::tenants")]
     pub tenants: OrdMap<TenantId, Arc<Tenant>>,
     /// The ids of deleted tenants, which are never reused.
@@ -219,7 +219,7 @@ pub struct Cluster {
     pub issuing_chain_pem: String,
     pub issuing_key: Option<Sealed>,
     pub audit_key: Option<Sealed>,
-    /// Since when the holders of passwords are known. Unset unless the cluster was restored from a backup.
+    /// When the registry was last restored from a backup. `holders` is complete only from then on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders_since: Option<Stamp>,
     /// How many operations may run at once. `None` means the default.
@@ -377,8 +377,8 @@ impl State {
         self.placed.get(group).map_or(0, OrdSet::len)
     }
 
-    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast: a group with
-    /// more than one tenant cannot be dedicated, and its tenants are not read.
+    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast. It reads a
+    /// tenant only if the group has exactly one.
     pub fn has_dedicated(&self, group: &Name) -> bool {
         let only = self.placed.get(group).filter(|held| held.len() == 1);
         only.and_then(|held| self.tenants.get(held.get_min()?))
@@ -438,7 +438,7 @@ impl State {
         self.tenants.insert(tenant.id.clone(), Arc::new(tenant));
     }
 
-    /// Removes a tenant whose absence was proved, and only then frees its claims.
+    /// Removes a tenant and frees its claims. Call this only after the absence of its database was proved.
     pub(crate) fn remove_tenant(&mut self, id: &TenantId, at: Stamp) {
         let Some(tenant) = self.tenants.get(id).cloned() else {
             return;

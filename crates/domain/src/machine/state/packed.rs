@@ -1,7 +1,8 @@
 //! Deserializes large maps so that they take little memory.
 //!
-//! A full tree node is split in half. If entries arrive in order, the left half never gets another one, so every node
-//! stays half empty. To avoid that, every second entry is inserted first, and the rest then fill the nodes.
+//! The maps are B-trees, which split a full node in half. If entries are inserted in order, the left half never gets
+//! another entry, so every node stays half empty. To avoid that, every second entry is inserted first, and the other
+//! entries then fill the nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,7 +31,7 @@ where
 /// Reads the tenants. A name that many of them use is allocated only once.
 pub(crate) fn tenants<'de, D: Deserializer<'de>>(from: D) -> Result<OrdMap<TenantId, Arc<Tenant>>, D::Error> {
     let mut names = NameInterner::default();
-    // A tenant that was just read has no other reference.
+    // `Arc::get_mut` succeeds, because a tenant that was just read has no other reference.
     let share = |tenant: &mut Arc<Tenant>| {
         if let Some(tenant) = Arc::get_mut(tenant) {
             names.share(tenant);

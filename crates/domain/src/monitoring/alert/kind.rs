@@ -1,4 +1,4 @@
-//! The kinds of alert. Each has one severity, and a page of the same name that links to its runbook.
+//! The kinds of alert. Each has one severity, and a documentation page of the same name that links to its runbook.
 
 use serde::{Deserialize, Serialize};
 

@@ -221,7 +221,7 @@ impl Alert {
         let tenant = name.map(|name| format!("tenant {name}"));
         let tenant = tenant.as_deref();
         let of_tenant = tenant.map(|tenant| format!(" of {tenant}")).unwrap_or_default();
-        // The sentence has named the group already.
+        // Drop the detail's prefix "of group NAME: ", because `place` already names the group.
         let after_group = rest.split_once(": ").map_or("", |(_, cause)| cause);
         Some(match self.kind {
             Kind::AgentSilent => (format!("the agent of {place} has stopped sending heartbeats"), ""),
@@ -313,8 +313,8 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// An item about a tenant begins with `TENANT` or `OBJECT of TENANT`. An id further on is part of an error or of
-    /// an object's name, and may be another tenant's.
+    /// An item about a tenant begins with `TENANT` or `OBJECT of TENANT`. A tenant id later in the item is ignored: it
+    /// is part of an error message or an object's name, and may belong to another tenant.
     fn parse(whole: &'a str) -> Item<'a> {
         let (object, text) = match whole.split_once(" of ") {
             Some((object, text)) if !object.contains([' ', ':']) => (object, text),

@@ -14,7 +14,7 @@ const STALLED_MS: u64 = 30_000;
 /// How long a break in a chain keeps its alert open. Agents report their own problems for the same time.
 const BREAK_MS: u64 = 3_600_000;
 
-/// Adds the alerts about auditing to an evaluation. Those of a member without a recent report stay as they are.
+/// Adds the alerts about auditing to an evaluation. If a member has no recent report, its alerts stay as they are.
 pub fn evaluate(
     evaluation: &mut AlertEvaluation,
     state: &State,

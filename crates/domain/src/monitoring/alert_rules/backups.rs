@@ -16,7 +16,8 @@ use crate::monitoring::health::Grade;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// A deleted tenant cannot be drilled, so the alert about its failed restore ends after this long.
+/// The alert about a deleted tenant's failed restore ends after this long. A successful drill would normally end it,
+/// but a deleted tenant cannot be drilled.
 const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 
 /// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.

@@ -30,8 +30,8 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::values::Name;
 
-/// How long an agent must be silent before an alert is raised. The time is counted from this leader's own evaluations,
-/// because it knows nothing about earlier terms or about an agent that has just joined.
+/// How long an agent must be silent before an alert is raised. The time counts from when the current leader first saw
+/// the silence, because a leader knows no heartbeats from earlier terms, nor from an agent that has just joined.
 const SILENT_MS: u64 = 60_000;
 /// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
@@ -49,10 +49,10 @@ const NOT_READY_MS: u64 = 60_000;
 const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
 /// The grace period for a failing key provider.
-/// A failing node checks every ten seconds, and an election in Vault takes less than this.
+/// A node checks a failing provider again every ten seconds, and an election in Vault takes less than this period.
 const KEY_PROVIDER_MS: u64 = 30_000;
 /// The grace period for a checkpoint.
-/// After an idle period the first change is overdue at once, but is normally signed within seconds.
+/// After an idle period, the first change makes a checkpoint overdue at once, but one is normally signed in seconds.
 const CHECKPOINT_MS: u64 = 60_000;
 /// The grace period for a stream, which pauses briefly for a switchover or while its sink restarts.
 const STREAM_MS: u64 = 60_000;
@@ -230,7 +230,7 @@ fn instances<'a>(
             evaluation.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
         }
         match (is_silent, is_down) {
-            // The subject is the group, so that the alert outlasts a handover.
+            // For an external server the alert is about the group, so that it stays open when another agent takes over.
             (true, _) if is_external => {
                 evaluation.cannot_tell(Kind::ExternalServerUnusable, group.name.as_str())
             }

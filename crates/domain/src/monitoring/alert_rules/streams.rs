@@ -25,7 +25,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
             all.push((status.is_waiting(), detail));
         };
         if view.is_down(&status) {
-            // An alert's text is stored, so it leaves out the blocker, which changes.
+            // Leave out what the stream waits for. That changes often, and each new text is written to the Raft log.
             let what = match status.is_waiting() {
                 true => "waiting; `reeve cdc status` names the blocker",
                 false => status.phase.as_str(),

@@ -17,7 +17,7 @@ use crate::values::Name;
 
 const LONG_TRANSACTION_S: u64 = 30 * 60;
 
-/// Adds these alerts to an evaluation. Those of a member without a recent report stay as they are.
+/// Adds these alerts to an evaluation. If a member has no recent report, its alerts stay as they are.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
     // Many members may measure the same store, which still gets only one alert.
     let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
@@ -76,7 +76,7 @@ fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, memb
         crowded.push(format!("the server uses 90 % or more of {limit} connections"));
     }
     let mut all: Vec<_> = hosted(state, group, report).collect();
-    // Those that have no connection left come first.
+    // Tenants that have no connection left come first.
     all.sort_by_key(|(tenant, load)| load.connections < tenant.connections_max);
     for (tenant, load) in &all {
         let (id, limit) = (&tenant.id, tenant.connections_max);

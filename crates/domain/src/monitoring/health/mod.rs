@@ -267,7 +267,7 @@ fn isolated(
     let Some(round) = group.and_then(|group| liveness.agents.get(&group.primary)?.audited) else {
         return tell(Grade::Unknown, "no isolation check has completed yet".to_owned());
     };
-    // Each round checks the whole instance, but connects to only a few of its databases.
+    // Each round of isolation checks covers the whole server, but connects to only a few of its databases.
     let Some(inside) = stats.and_then(|stats| stats.audited) else {
         let message = "no recent isolation check of its database";
         return tell(Grade::Unknown, message.to_owned());

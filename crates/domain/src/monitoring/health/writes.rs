@@ -39,7 +39,7 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)
             let why = format!("commits wait, because too many standbys of group {name} are down");
             return Some((Grade::Bad, why));
         }
-        // A standby may go on confirming commits without its agent.
+        // A silent standby causes only a warning: its PostgreSQL may still confirm commits without its agent.
         if quorum.is_blocked_by(|member| is_down(member) || state.is_silent(member)) {
             let why = format!(
                 "commits may be waiting, because too many standbys of group {name} are silent or down"
@@ -59,7 +59,8 @@ fn has_frozen(operation: &Operation) -> bool {
     has_begun && state_of(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
-/// Warns of wraparound on the tenant's server. The oldest database stops all, so the tenant's own age is not enough.
+/// Warns of transaction ID wraparound in another database on the tenant's server. The oldest database stops writes on
+/// the whole server, so checking the tenant's own database is not enough.
 pub(crate) fn wraparound(state: &State, tenant: &Tenant) -> Option<String> {
     let group = &tenant.placement.group;
     let alert = open_alert(state, Kind::TransactionIdsEnding, group)?;

@@ -32,7 +32,7 @@ pub struct Mark {
     pub description: String,
 }
 
-/// A tenant's marks, oldest first, and the groups that it has been on since that time.
+/// A tenant's marks, oldest first, and the groups that it has been on, both from `since` until now.
 pub fn of_tenant<'a>(state: &'a State, tenant: &'a Tenant, since: Stamp) -> (Vec<Mark>, BTreeSet<&'a Name>) {
     let events = operations(state, since).remove(&tenant.id).unwrap_or_default();
     let mut marks = Vec::new();
@@ -100,7 +100,7 @@ struct Placed<'a> {
     to: &'a Name,
 }
 
-/// The events of the operations that have succeeded since that time.
+/// The events of the operations that have succeeded at or after `since`.
 fn operations(state: &State, since: Stamp) -> BTreeMap<&TenantId, Vec<Event<'_>>> {
     let mut events: BTreeMap<&TenantId, Vec<Event<'_>>> = BTreeMap::new();
     let recent = state.ended.iter().filter(|(ended, _)| *ended >= since);

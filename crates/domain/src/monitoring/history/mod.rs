@@ -104,7 +104,7 @@ pub fn merge(points: impl IntoIterator<Item = Point>, window: &Range<Stamp>) -> 
 }
 
 /// Combines the members' points for one interval.
-/// `None` without a primary's samples, since a standby's alone would show a busy tenant as idle.
+/// `None` if no primary took samples, because a standby's samples alone would show a busy tenant as idle.
 fn together(points: &[Point]) -> Option<Point> {
     let primaries = || points.iter().filter(|point| point.has_primary);
     primaries().next()?;

@@ -1,6 +1,6 @@
 //! Decides which text of a statement, or of a message from PostgreSQL, may leave the database's host.
 //!
-//! It works as an allowlist: any other text may be a value from a row, whatever it looks like.
+//! It works as an allowlist. Text that is not known to be safe may be a value from a row, whatever it looks like.
 
 mod message;
 
@@ -92,7 +92,7 @@ impl Allowlist {
         match place {
             Place::Quoted => false,
             Place::Code => KEYWORDS.contains(lower.as_str()) || self.names.contains(&lower),
-            // People's names begin with a capital, and some are English words.
+            // Some people's names are also English words, so a capitalized word is allowed only to start a sentence.
             Place::Wording { begins_sentence } => {
                 let is_upper = word == word.to_ascii_uppercase();
                 let is_listed = KEYWORDS.contains(lower.as_str()) || MESSAGE_WORDS.contains(lower.as_str());

@@ -36,8 +36,9 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
     }
 }
 
-/// Whether an offline move must begin with `plan_move`. It must if the source allows large objects and the target does
-/// not; otherwise the load would fail only after writes had been stopped for the whole dump.
+/// Whether an offline move must begin with `plan_move`, which looks for large objects. It must if the source cannot
+/// forbid them and the target does. Without the check, the load would fail only after writes had been stopped for the
+/// whole dump.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
@@ -48,7 +49,8 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
         && members.all(|member| supports(member, Goal::PlanMove))
 }
 
-/// Whether the target forbids this tenant's large objects. A group that lacks the feature cannot forbid them.
+/// Whether the target forbids this tenant's large objects. A group without `Feature::LargeObjects` does not control
+/// access to them, so it cannot forbid them.
 fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
     let is_allowed =
         state.tenant(tenant).is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));

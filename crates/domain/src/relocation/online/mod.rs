@@ -8,7 +8,8 @@
 //!                     switch_group: the pause ends, and there is no way back ◄───────┘
 //! source:               └─► unpublish_changes ─► take_backup ─► as after an offline move
 //! ```
-//! An undo reverses the source's steps before it needs the target, so a dead target cannot keep the source closed.
+//! The source is "closed" during the pause: it refuses the tenant's writes. An undo reverses the source's steps before
+//! any step on the target, so a dead target cannot keep the source closed.
 
 pub mod loadable;
 pub(crate) mod other_operations;
@@ -54,7 +55,8 @@ pub enum SwitchMode {
     Now,
 }
 
-/// The state that an online move has in addition to an offline one. A move that became offline keeps it for its plan.
+/// The state that an online move has in addition to that of an offline move. A move that has fallen back to offline
+/// keeps this state, so that its plan can still be shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Online {
@@ -124,7 +126,7 @@ impl Online {
         Box::new(Online { options, ..Online::default() })
     }
 
-    /// The observed time from the hold to the switch.
+    /// The measured pause: the time from when clients began to hold new transactions until the switch.
     pub fn paused_ms(&self) -> Option<u64> {
         Some(self.switched?.millis_since(self.hold?.since))
     }

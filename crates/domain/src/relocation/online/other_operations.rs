@@ -6,8 +6,8 @@ use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Priority,
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// Whether a move lets the operations in [`runs_beside`] use its tenant's database. It does while it follows changes,
-/// after its switch, and while its undo waits only for the target.
+/// Whether a move currently lets the operations in [`runs_beside`] use its tenant's database. It does so while it
+/// follows changes, after its switch, and once an undo has finished with the source.
 pub(crate) fn shares_database(operation: &Operation) -> bool {
     let has = |goal, state| operation.step(goal).is_some_and(|step| step.state == state);
     operation.is_online_move()
@@ -16,8 +16,9 @@ pub(crate) fn shares_database(operation: &Operation) -> bool {
             || has(Goal::PublishChanges, StepState::Undone))
 }
 
-/// Whether this kind may run during an online move. A drill may not, because its side database would keep the source's
-/// roles from being dropped. A drift check may not, because it would see the move's replica identities.
+/// Whether this kind may run during an online move. A drill may not, because its scratch database would keep the
+/// tenant's roles on the source from being dropped. A drift check may not, because it would report the replica
+/// identities that the move has set as drift.
 pub(crate) fn runs_beside(kind: Kind) -> bool {
     matches!(kind, Kind::Backup | Kind::Verify | Kind::Expire | Kind::Export)
 }
@@ -28,7 +29,8 @@ pub(crate) fn allows_suspension(state: &State, tenant: &TenantId) -> bool {
     publish.is_some_and(|step| step.state != StepState::Waiting)
 }
 
-/// Refuses an urgent rotation that would wait for a switch. Both groups have the tenant's logins until then.
+/// Refuses an urgent password rotation during an online move that has not switched yet. The rotation would have to wait
+/// for the switch, because until then both groups have the tenant's login roles.
 pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     let is_ahead = |o: &&Operation| {
         o.status == Status::Running
@@ -44,7 +46,8 @@ pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<
     )))
 }
 
-/// Keeps an operation that begins before the switch on the source, so that it can end there after the switch.
+/// Pins an operation that begins before the switch to the source group, so that it finishes there even after the
+/// switch.
 pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     let holder = state.holder(&operation.tenant);
     let following = holder.filter(|holder| holder.is_running(Goal::FollowChanges));
@@ -59,7 +62,7 @@ pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
 }
 
 /// Why the switch must wait for another operation.
-/// It waits for one that a person requested, and preempts a scheduled one.
+/// The switch waits for an operation that a person requested. It preempts a scheduled one instead.
 pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<String> {
     let other = beside(state, &operation.tenant).find(|other| other.priority != Priority::Background)?;
     Some(format!("operation {}, which is using the tenant's database", other.id))

@@ -155,7 +155,7 @@ impl Online {
         self.options.offline || self.plan.as_ref().is_some_and(|plan| !plan.obstacles.is_empty())
     }
 
-    /// Records the result of `plan_move`. State may have new obstacles since the move was requested.
+    /// Records the result of `plan_move`, and adds any obstacles that have appeared in State since the request.
     pub(crate) fn planned(
         &mut self,
         state: &State,
@@ -238,7 +238,7 @@ impl Workflow for PlanMove {
         self.online.planned(state, &operation.tenant, (&self.from, &self.to), result)
     }
 
-    /// The plan fails wherever the move itself would.
+    /// Planning fails whenever the options would rule out the move itself.
     fn next(&self, _state: &State, _operation: &Operation) -> Next {
         self.online.objection().map_or(Next::Advance, Next::from)
     }

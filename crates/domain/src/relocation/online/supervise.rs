@@ -9,7 +9,7 @@ use crate::machine::operation::{Goal, Operation};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// A hold ends when its agent has not renewed it for this long.
+/// During a hold, clients delay new transactions. A hold ends when its agent has not renewed it for this long.
 pub const HOLD_MS: u64 = 10_000;
 /// A move fails when `finish_copy` shows no progress for this long.
 pub const FINISH_MS: u64 = 15_000;
@@ -41,7 +41,8 @@ pub(crate) fn is_finish_late(operation: &Operation, now: Stamp) -> bool {
     switch::finishing(operation).is_some_and(|closed| now.millis_since(closed.at) >= FINISH_MS)
 }
 
-/// Ends a hold that is overdue, and returns whether it did. The attempt goes on: its agent may only be cut off.
+/// Ends a hold that is overdue, and returns whether it did. The attempt stays open, because its agent may still be
+/// running and only be cut off from the registry.
 pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
     let is_overdue = is_hold_overdue(operation, at);
     let hold = super::of_mut(operation).and_then(|online| online.hold.as_mut());
@@ -52,7 +53,8 @@ pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
 }
 
 /// Counts a failed attempt, and returns the step's attempt limit if it is not the usual one. Failures of
-/// `follow_changes` do not count while the target is down; the limit on the slot's WAL ends such a move.
+/// `follow_changes` do not count while the target is down. If it stays down, the move ends when its replication slot
+/// reaches the limit on retained WAL.
 pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation) -> Option<u32> {
     if is_finish_late(operation, at) {
         return Some(0);

@@ -1,6 +1,7 @@
 //! Decides when a tenant may switch to its copy, and holds its clients during the pause.
 //!
-//! A hold only saves clients from errors. Writes to the source are prevented by the agent, which closes it.
+//! During a hold, clients delay new transactions. That only spares them errors. What prevents writes to the source is
+//! that its agent closes the database.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::other_operations;
 use crate::values::Name;
 
-/// The failure code of a move whose source changed its primary after it was closed. Agents also use it for other gaps.
+/// The failure code of a move whose copy may lack changes, as when the source changed its primary after it was closed.
 pub const MOVE_GAP: &str = "MOVE_GAP";
 /// The failure code of a move whose target did not take over during the pause.
 pub const SWITCH_FAILED: &str = "SWITCH_FAILED";
@@ -29,8 +30,8 @@ pub struct Hold {
     pub since: Stamp,
     /// `None`: the agent was silent for too long, and clients are not held.
     pub renewed: Option<Stamp>,
-    /// The target's epoch at `since`.
-    /// A standby that is promoted later may have a stale copy that an earlier attempt marked as complete.
+    /// The target's epoch at `since`. The switch fails if that epoch changes, because a standby that is promoted later
+    /// may have a stale copy, which an earlier attempt marked as complete.
     pub target_epoch: Epoch,
 }
 
@@ -198,8 +199,8 @@ pub(super) fn is_up(state: &State, name: &Name) -> bool {
             .is_some_and(|member| member.status == MemberStatus::Ready && !state.is_silent(&member.name))
 }
 
-/// The last check before the switch: neither group may have changed its primary. A new primary of the source may never
-/// have been closed, and a new primary of the target may lack the last changes.
+/// The last check before the switch: neither group may have changed its primary. On the source, a new primary may
+/// still accept writes. On the target, a new primary may lack the last changes.
 pub(crate) fn confirm(state: &State, closed: Closed, from: &Name, to: &Name) -> Next {
     let is_same = state.group(from).is_ok_and(|group| group.epoch == closed.source_epoch);
     if !is_same || !state.has_primary(from) {

@@ -26,7 +26,7 @@ pub struct Request {
     pub excluded: BTreeSet<TenantId>,
     /// Unhealthy tenants, which also stay, each with what is wrong.
     pub unhealthy: BTreeMap<TenantId, String>,
-    /// These are chosen first, so that moves awaiting approval stay in the plan while load drifts.
+    /// These tenants are chosen first, so that moves that await approval stay in the plan while the load changes.
     pub preferred: BTreeSet<TenantId>,
     pub limits: Limits,
 }

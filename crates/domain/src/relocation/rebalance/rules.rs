@@ -85,8 +85,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Each tenant's last move, if it failed recently. A move that only got as far as its plan does not count: the next
-/// inspection finds the same cause, or shows that it is gone.
+/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count, because the next
+/// check of that move will find the same cause or show that the cause is gone.
 fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
     let ended = state.ended.iter();
     let recent = ended.filter(|(at, _)| now.millis_since(*at) < FAILURE_HOURS * 3_600_000);

@@ -3,13 +3,13 @@
 //!
 //! Each step takes the two groups that differ most, and moves the tenant that most lowers the sum of the squares of all
 //! groups' size and load. That sum only falls, so the search ends. Then every move that has become needless is dropped.
-//! Finding the very smallest set of moves is NP-hard, so a plan may have a few more.
+//! Finding the smallest set of moves is NP-hard, so a plan may have a few more moves than necessary.
 
 use std::collections::BTreeSet;
 
 use crate::values::Name;
 
-/// A smaller difference in load is never worth a move: a quarter of one statement that runs all the time.
+/// A smaller difference in load is never worth a move. It equals one statement that runs a quarter of the time.
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
@@ -49,7 +49,8 @@ pub struct Group<'a> {
     pub region: &'a Name,
     /// A larger disk gets a larger share. `None`: it counts as the mean of the others.
     pub disk_bytes: Option<u64>,
-    /// The size of the databases that may still arrive. Departures free nothing, so moves can run in any order.
+    /// The total size of the databases that the group can still take. Tenants that leave do not add to it, so that the
+    /// moves can run in any order.
     pub room_bytes: u64,
     /// The number of databases that may still arrive.
     pub room_databases: usize,
@@ -204,8 +205,8 @@ impl<'a> Search<'a> {
             group.usage = group.usage.plus(tenant.usage);
             total = total.plus(tenant.usage);
         }
-        // The lower bound keeps tiny differences in one measure, such as an idle fleet's load, from outweighing the
-        // other.
+        // Each scale has a lower bound. Without it, tiny differences in one measure, such as the load of an idle fleet,
+        // could outweigh the other measure.
         let scale = |measure| {
             let mean = total.of(measure) / groups.len().max(1) as f64;
             mean.max(limits.min_gap(measure) / limits.tolerance()).max(1.0)
@@ -289,7 +290,7 @@ impl<'a> Search<'a> {
                 amount * (2.0 * gaps[at] - amount * per_unit[at]) / self.scales[at].powi(2)
             });
             let gain = gains[0] + gains[1];
-            // A move that only reverses the gap would be undone after the slightest change.
+            // Skip a move that only flips which group is higher: the slightest change would call for moving back.
             let helps = narrows > 0.0 && (left >= 0.0 || narrows >= tolerated);
             (helps && gain > MIN_GAIN).then_some((index, narrows, gain))
         });

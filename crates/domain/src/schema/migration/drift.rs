@@ -138,7 +138,7 @@ impl Workflow for CheckDrift {
         Ok(())
     }
 
-    /// A check that gave way to another operation stays queued.
+    /// Records a failed check. A check that was preempted by another operation is not recorded, and so stays requested.
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         if operation.status != Status::Done && operation.reason != PREEMPTED {
             record(state, at, &operation.tenant, Err(&operation.detail));

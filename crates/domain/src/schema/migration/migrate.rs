@@ -1,7 +1,7 @@
 //! The operation that takes one tenant to another version, and the pin that keeps it at one.
 //!
-//! Its one step runs a single file and is repeated, so the registry records each version. After a failure the step's
-//! undo cleans up and reports where the database is; versions that were applied stay.
+//! The operation has one step, which runs a single file and is repeated, so the registry records each version. After a
+//! failure, the step's undo cleans up and reports the database's version. Versions that were applied stay applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,8 @@ pub struct LockLimits {
 }
 
 impl Default for LockLimits {
-    /// The timeout is below PostgreSQL's `deadlock_timeout`, so that in a deadlock the migration fails, not the tenant.
+    /// The timeout is below PostgreSQL's `deadlock_timeout`, so that a deadlock fails the migration's attempt and not
+    /// the application's transaction.
     fn default() -> LockLimits {
         LockLimits { timeout_ms: 500, retry_for_ms: 600_000 }
     }
@@ -223,7 +224,8 @@ impl Workflow for Migrate {
         let id = &operation.tenant;
         let before = state.tenant(id)?.schema.applied;
         let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
-        // Filling a gap jumps over the later versions that the tenant already had, and perhaps past the target.
+        // If this file filled a gap, the tenant's version jumps over the later versions that it already had. That may
+        // take it past the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
         if has_jumped {
             self.target = self.target.max(changed.version);

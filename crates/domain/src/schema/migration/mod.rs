@@ -1,7 +1,7 @@
 //! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
 //!
-//! A tenant has a set of migrations: every one up to the version in its row, and any in [`TenantSchema::later`].
-//! A nonzero `schema.target` is its pin.
+//! A tenant has applied every migration up to the version in its row, and also those in [`TenantSchema::later`].
+//! If its `schema.target` is not 0, the tenant is pinned at that version.
 
 pub mod build_template;
 pub mod change_channel;
@@ -134,7 +134,8 @@ impl Order {
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
                     .implies(&["tenant.migrate", "tenant.export"])
                     .detail(move || order.start.summary()),
-            // A trial changes no tenant, and must not use up the approval of the change that follows it.
+            // A trial has a policy action of its own. It changes no tenant, and must not use up the approval for the
+            // real push or import that follows it.
             Order::TryPush(order) =>
                 Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
                     .checked_as("schema.try")

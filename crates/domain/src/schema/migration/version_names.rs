@@ -33,7 +33,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
     let wanted = wanted.map(|(parts, _)| parts);
     let by_number =
         matching(&|name| wanted.is_some() && leading_number(name).map(|(parts, _)| parts) == wanted);
-    // Where no file has Flyway's prefix, v3 has always been another spelling of 3.
+    // If no file has Flyway's `V` prefix, `v3` means position 3, as it did in earlier releases.
     let has_prefix = |name: &str| name.starts_with(['V', 'B']) && leading_number(name).is_some();
     let digits = match matching(&has_prefix).is_empty() {
         true => text.trim_start_matches(['v', 'V']),
@@ -81,8 +81,8 @@ pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Res
     Ok(found.number)
 }
 
-/// How messages name a version: by its name, or by its number if the name is unknown. Messages are stored, so before
-/// cluster version 10 it is always the number.
+/// How messages name a version: by its name, or by its number if the name is unknown. Before cluster version 10 it is
+/// always the number, because messages are stored in State and older nodes must produce the same text.
 pub fn label(state: &State, channel: &Name, version: u32) -> String {
     match super::versions::name(state, channel, version) {
         name if name.is_empty() || state.cluster.version < RELEASE_0_2 => version.to_string(),

@@ -86,8 +86,8 @@ pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
 
 /// The version to onboard a tenant at. 0 lets the agent use the newest version in its folder.
 pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
-    // Use the base, because an open rollout's template may still be withdrawn.
-    // That rollout migrates the new tenant too.
+    // On a channel of code migrations, use the version of the last completed rollout, because an open rollout may still
+    // be aborted. The open rollout will then migrate the new tenant too.
     let base = schema::code_migrations::base(state, &tenant.schema.channel);
     if let Some(base) = base.filter(|_| tenant.schema.target == 0) {
         return base;
@@ -132,7 +132,7 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
             next: format!("close the gap first, with `reeve tenant migrate {slug} --to {highest}`"),
         });
     }
-    // A down section is part of the version's own file.
+    // In these layouts the down script is a section of the version's own file, so adding one needs `--repair`.
     let has_sections = matches!(pushed(state, name)?.layout.as_str(), "dbmate" | "goose");
     let with_repair = match has_sections && state.cluster.version >= crate::cluster::version::RELEASE_0_2 {
         true => " with --repair",

@@ -43,7 +43,7 @@ pub struct Edits {
     pub proposal: Option<Proposal>,
     /// The last edit that did not take effect, and why.
     pub refused: Option<(u64, String)>,
-    /// The rules that some sink's rows may still follow. Oldest first.
+    /// Earlier rules that still apply to rows which some sink has stored. Oldest first.
     pub earlier: Vec<Earlier>,
 }
 

@@ -1,4 +1,5 @@
-//! Streams whose tenant was deleted or has left the channel, kept until their sinks have the last event.
+//! Keeps the streams of a tenant that was deleted or has left the channel, until their sinks have received a last event
+//! that announces the end.
 
 use serde::{Deserialize, Serialize};
 

@@ -56,7 +56,8 @@ pub struct Cdc {
     pub streams: OrdMap<StreamId, Stream>,
     /// Why the last few streams were refused, for the callers that wait for them. Oldest first.
     pub refused: Vec<Refused>,
-    /// Cloned tenants, which channels' streams skip. As with tombstones, an entry outlives its tenant.
+    /// The tenants that are clones, and so get no stream from their channel. An entry stays after its tenant is
+    /// deleted.
     pub copies: OrdSet<TenantId>,
     /// Removed streams whose sinks are still to get the last event. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
@@ -69,8 +70,8 @@ pub struct Cdc {
 pub struct Definition {
     pub spec: Spec,
     pub paused: bool,
-    /// An agent has accepted one of its streams, or it had no stream to check.
-    /// Until then, a refusal removes the definition.
+    /// An agent has accepted one of its streams, or it had no stream to check. While this is false, an agent's refusal
+    /// of a stream removes the whole definition.
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
@@ -176,7 +177,7 @@ impl Cdc {
         self.streams.get(id).map(|stream| &stream.tenant)
     }
 
-    /// The stream with this id, or the streams of the channel's stream with this id.
+    /// The stream with this id or, for the id of a channel's definition, the streams of all of its tenants.
     pub fn named<'a>(&'a self, id: &'a StreamId) -> impl Iterator<Item = &'a Stream> {
         let all = self.streams.values();
         all.filter(move |stream| stream.id == *id || stream.definition == *id)
@@ -324,8 +325,8 @@ pub fn sinks_of<'a>(
     own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
-/// Whether a group has streams whose `accepted` equals the argument. Only accepted streams need `wal_level = logical`,
-/// because a stream that may still be refused must not restart PostgreSQL.
+/// Whether a group has streams whose `accepted` equals the argument. Only accepted streams make a group switch to
+/// `wal_level = logical`, because a stream that may still be refused must not cause a restart of PostgreSQL.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
@@ -393,8 +394,10 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
     );
 }
 
-/// Pauses every stream after a registry restore, since it may have been removed after the snapshot. Also bumps each
-/// generation past those that were lost; each of them took at least one revision.
+/// Pauses every stream after a registry restore, because an operator may have removed it after the snapshot.
+///
+/// Also adds `revision_bump` to each stream's generation, so that no generation from after the snapshot is reused. That
+/// is enough, because each new generation takes at least one revision.
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));

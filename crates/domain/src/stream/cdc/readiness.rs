@@ -46,7 +46,8 @@ pub fn check_switchover(state: &State, group: &Group, target: &Name) -> Result<(
     }
 }
 
-/// The value that a member runs with. Agents report those that are set for the group, overridden or pending.
+/// The value that a member runs with. Agents report only the settings that are set for the group, overridden, or
+/// waiting for a restart.
 pub(crate) fn running<'a>(member: &'a Member, setting: &str) -> Option<&'a str> {
     Some(&member.facts.config.as_ref()?.settings.get(setting)?.running)
 }

@@ -1,4 +1,4 @@
-//! What primaries report about streams. It stays in the leader's memory, and little of it is committed.
+//! What primaries report about streams. Reports stay in the leader's memory, and only important changes are committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,15 +97,15 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
     state.is_primary(group, agent).then_some(stream)
 }
 
-/// The report to commit, if any update is urgent.
-/// Positions that could wait are included, so a group needs only one timer.
+/// The report to commit, if any update is urgent. It also includes the positions that could wait, so that all streams
+/// of a group next become due together.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
     let mut examined = BTreeSet::new();
     for (id, seen) in observed {
         let mut all = Vec::new();
         if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
-            // The position comes first, and so is committed with the edit that it completes.
+            // List the position before any news of edits, so that an edit counts as applied only with its position.
             all.extend(news(state, stream, seen, now));
             let of_edits = news_of_edits(state, stream, seen, &mut examined);
             all.extend(of_edits.into_iter().map(|news| (news, true)));

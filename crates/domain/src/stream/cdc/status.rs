@@ -217,7 +217,8 @@ impl View<'_> {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
-    /// Whether the stream should be sending and is not. Pausing a stopped stream marks the stop as intended.
+    /// Whether the stream should be sending and is not. A paused stream is never down, so an operator can pause a
+    /// stopped stream to show that the stop is intended.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
         (status.phase > Phase::Paused || status.is_waiting())
             && !self.stream.paused

@@ -1,7 +1,8 @@
 //! Decides which event a webhook gets next, and when.
 //!
-//! Events go out one at a time, in the log's order. One that fails blocks its subject, which is retried with backoff
-//! while the other subjects go on. A failure of the endpoint as a whole pauses all of them.
+//! Events go out one at a time, in the log's order. Each has a subject, such as its tenant. An event that fails is
+//! retried with backoff. It blocks the later events of its subject, but not those of other subjects. If the endpoint is
+//! down, all deliveries pause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -130,7 +131,8 @@ impl Delivery {
             }
             Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
-                // If earlier requests succeeded, this event may be the cause, so it also counts as a rejection.
+                // If this is the first failure of an outage, this event may be its cause. So it also counts as a
+                // rejection, and other subjects are tried first.
                 let retry = match self.outages {
                     0 => (rejections + 1, due),
                     _ => (rejections, now),

@@ -1,4 +1,4 @@
-//! Finds a change's lifecycle events by comparing State before and after it, so that no command can be forgotten.
+//! Finds a change's lifecycle events by comparing State before and after it, so that no command has to emit them.
 
 use imbl::ordmap::DiffItem;
 
@@ -113,7 +113,8 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
         (tenant::Status::Suspended, tenant::Status::Active) => found.push((EventType::TenantResumed, data())),
         _ => {}
     }
-    // A recovery changes the group when it starts, and may be undone. A move does so when its clients switch.
+    // Only a move is reported here. A recovery also changes the group, but does so at its start and may still be
+    // undone, so `of_operation` reports it when it is done.
     if old.placement.group != new.placement.group && is_held_by(before, old, Kind::Move) && new.has_database()
     {
         let moved = Data {
@@ -180,7 +181,8 @@ fn of_operation(
     }
 }
 
-/// The event for an approval. One without a summary gets none: it is from before release 0.3, which added these events.
+/// The event for an approval. These events came with release 0.3, so an older approval, which has no summary, gets
+/// none.
 fn of_approval(state: &State, approval: &Approval) -> Option<(EventType, Data)> {
     use approval::Status::*;
     let request = Some(&approval.request).filter(|request| !request.summary.is_empty())?;

@@ -155,7 +155,8 @@ impl Webhook {
         let is_token = state.identities.tokens.contains_key(&self.creator);
         let has_expired = is_token && token::active(state, &self.creator, now).is_none();
         let known = state.principals.get(&self.creator);
-        // The name may have been given out again, after a revocation or to a new token.
+        // Ignore a principal that only has the creator's name: a name can be reused after a revocation or by a new
+        // token.
         let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
         let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
         let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);

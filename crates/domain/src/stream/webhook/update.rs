@@ -40,7 +40,7 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rotation {
-    /// Only a retry of the request at this revision gets the new secret.
+    /// The revision of the request that rotated the secret. Only a retry of that request is shown the new secret.
     pub revision: Revision,
     pub former_secret: Sealed,
     pub overlap_end: Stamp,
@@ -61,8 +61,9 @@ impl Update {
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // Otherwise an admin could redirect events that only the creator may see, or widen the webhook's view by
-        // accident.
+        // Changing another principal's URL needs an explicit take-over. If the creator stayed, an admin could redirect
+        // events that only the creator may see. If the take-over were implicit, the webhook could start sending more
+        // events than intended.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",

@@ -1,7 +1,7 @@
 //! Tracks which client processes hold a tenant's password. A rotation waits only for these.
 //!
-//! A process that received a version holds it until it acknowledges releasing it, or until the login is retired. Its
-//! acknowledgements count only for versions that it has received.
+//! A process that received a version of the password holds that version until the process acknowledges releasing it, or
+//! until the version's login is retired. An acknowledgement counts only for versions that the process has received.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +10,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::credential::Slot;
 
-/// The most holders that are kept for one tenant. Beyond this or the per-principal limit, the holder with the oldest
-/// read is forgotten. A principal's own holders go first, so that it cannot push out those of others.
+/// The most holders that are kept for one tenant. Beyond this limit, the holder with the oldest read is forgotten. A
+/// principal at [`HOLDERS_PER_PRINCIPAL_MAX`] loses one of its own holders instead, so that it cannot push out others.
 pub const HOLDERS_MAX: usize = 1_024;
 pub const HOLDERS_PER_PRINCIPAL_MAX: usize = 256;
 /// The longest name of a process.

@@ -1,8 +1,8 @@
 //! The operation that rotates a tenant's password, using the inactive login.
 //!
-//! The new password is stored encrypted before it is sent to PostgreSQL, and is published once a login with it
-//! succeeds. The former one is retired when no client holds it. A rotation can be undone until it publishes; then it
-//! must finish.
+//! The new password is stored encrypted before it is sent to PostgreSQL, and is published to clients once a login with
+//! it succeeds. The former password is retired when no client holds it. A rotation can be undone only until it
+//! publishes the new password; after that it must finish.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,8 @@ use crate::tenant::{Status, Tenant};
 
 /// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
-/// The timeout that marks a wait for clients as cut short by a leak. No real wait has it: it is outside [`GRACE_MS`].
+/// The step timeout that marks a wait for clients as cut short by a leak. It is outside [`GRACE_MS`], so no real grace
+/// period has this value.
 const NO_GRACE_MS: u64 = 0;
 /// The most holders that the proof names.
 const NAMED_MAX: usize = 8;
@@ -40,8 +41,10 @@ pub struct Rotate {
     pub turn: SchedulingOptions,
 }
 
-/// Opens the operation. If the credential has leaked, speeds up a rotation that is already open instead. Refuses a
-/// password that was not generated for the next version, which happens when two rotations are requested at once.
+/// Opens the operation. If the password has leaked and a rotation is already open, speeds up that rotation instead.
+///
+/// Refuses a password that was not generated for the next version. That happens when two rotations are requested at
+/// once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked || order.turn.priority == Priority::Urgent {
         other_operations::check_urgent_rotation(state, &order.tenant)?;
@@ -165,8 +168,9 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
     Ok(Some(operation::store(state, at, operation)))
 }
 
-/// Ends a stuck rotation, so that it cannot keep a leaked password valid. The new rotation takes the tenant before any
-/// other operation can, and starts with the login that the stuck one left usable.
+/// Ends a stuck rotation, so that it cannot keep a leaked password valid. The caller then opens a new rotation, which
+/// locks the tenant before any other operation can. Its first step resets the login that the stuck rotation left
+/// usable.
 fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Refusal> {
     let is_stuck = |o: &&Operation| o.kind == Kind::Rotate && o.status == operation::Status::Stuck;
     let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
@@ -188,7 +192,8 @@ pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
     };
     let tenant = state.tenant(&operation.tenant)?;
     let unknown = credential::may_be_unknown(state, tenant.credential_published());
-    // Unrecorded holders cannot acknowledge, so in that case the rotation waits for the whole grace period.
+    // After a registry restore, some clients may hold the password without being recorded. They cannot acknowledge, so
+    // in that case the rotation waits for the whole grace period.
     let drains = operation.steps.iter().any(|s| s.goal == Goal::DrainClients);
     operation.wait = (drains && !unknown).then(|| Wait::Acknowledged(state.revision.next()));
     let index = operation.cursor;

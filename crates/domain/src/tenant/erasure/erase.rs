@@ -42,8 +42,8 @@ pub struct Erasure {
     pub stores: BTreeMap<Name, Option<Stamp>>,
     /// The ids of the root keys that may have encrypted its keys, and of the WAL keys that may have encrypted its rows.
     pub root_keys: BTreeSet<String>,
-    /// The providers' keys and recovery keys that open a key ring containing one of `root_keys`.
-    /// A copy of such a ring may exist.
+    /// The providers' keys and recovery keys that can decrypt a key ring containing one of `root_keys`. They matter
+    /// even after the ring has changed, because a copy of the old ring may exist.
     pub providers: BTreeSet<String>,
 }
 
@@ -128,7 +128,8 @@ fn provider_name(provider: &Provider) -> String {
     format!("{} {}", provider.kind.as_str(), provider.key)
 }
 
-/// Called when a rotation is staged. An ARN in place of an alias is the same key, which still opens earlier rings.
+/// Called when a rotation is staged. If the new ring names by ARN the KMS key that the old ring named by alias, adds
+/// the ARN to the erasures that list the alias. It is the same key, so it still decrypts the earlier rings.
 pub(crate) fn note_resolved_alias(state: &mut State) {
     let aliased = state.keys.ring.as_ref().filter(|ring| ring.provider.is_kms_alias());
     let Some((active, pending)) = aliased.zip(state.keys.pending.as_ref()) else {
@@ -153,7 +154,8 @@ fn ring_keys(state: &State) -> BTreeSet<String> {
     providers(state).into_iter().chain(recovery_keys(state)).collect()
 }
 
-/// Called when a ring is staged. Its provider and its recovery key can open every key that is still in use.
+/// Called when a ring is staged. If the ring still contains a key that encrypted an erased tenant's data, adds the
+/// ring's provider and recovery key to that erasure, because they can decrypt that key.
 pub(crate) fn note_providers(state: &mut State) {
     let (root_keys, providers) = (root_keys(state), ring_keys(state));
     for (id, mut erasure) in state.erasures.clone() {
@@ -202,7 +204,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         task: Task::Erase(Erase { ids: erasure.ids.clone(), steps, stores }),
         turn: Default::default(),
     };
-    // From here on nothing can be restored, even if the operation fails. Expiry then deletes what is marked.
+    // Mark all backups and kept databases for deletion. From here on nothing can be restored, and if the operation
+    // fails, the regular expiry deletes them.
     for id in &erasure.ids {
         backup::edit(state, id, |catalog| {
             catalog.former.clear();
@@ -336,7 +339,7 @@ fn assign_steps(
     }
     let mut steps: Vec<(Name, Vec<Name>)> = work.into_iter().collect();
     for (_, stores) in &mut steps {
-        // Erase a copy after its original, or it could be filled again from there.
+        // Erase an original store before its copy. Otherwise agents could fill the copy again from the original.
         stores.sort_by_key(|store| state.store_copies.contains_key(store));
     }
     steps.sort_by_key(|(_, stores)| stores.is_empty());

@@ -320,7 +320,7 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
 }
 
 /// When an archive stops holding data from before `cutoff`.
-/// pgBackRest drops a full backup once a later one is as old as the window.
+/// pgBackRest drops a full backup once a later full backup is `keep_days` old.
 fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
     let group = state.groups.get(&archive.at.group).filter(|group| !group.fenced)?;
     let (since, days) = match wal_archive::is_written(state, group, &archive.at) {
@@ -359,7 +359,7 @@ fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
                    `reeve key recovery --replace --drop-old-keys`";
         (Fate::Remains(None), why.to_owned())
     } else {
-        // The registry never sees the file, only the public half of its newest key.
+        // The registry never sees the recovery key's file. It knows only the public half of the newest key in it.
         let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
                    older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
         (Fate::NotChecked, why.to_owned())

@@ -1,4 +1,4 @@
-//! What one round of the isolation check covered. Findings outside it neither open nor close.
+//! What one round of the isolation check covered. A round closes no finding in an area that it did not cover.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ pub struct CheckCoverage {
 
 impl CheckCoverage {
     /// Whether an open finding that this round did not find again is closed.
-    /// A tenant that has left the group has no findings.
+    /// `is_here` is false if the finding's tenant has left the group, which closes the finding.
     pub fn closes(&self, rule: Rule, tenant: Option<&TenantId>, subject: &str, is_here: bool) -> bool {
         if self.truncated {
             return false;

@@ -91,7 +91,8 @@ impl ObservedFinding {
         }
     }
 
-    /// Whether this is the placeholder for that rule and tenant. If so, findings that the report omits may still exist.
+    /// Whether this is the placeholder for that rule and tenant. If so, a finding that is missing from the report may
+    /// still exist.
     pub fn hides(&self, rule: Rule, tenant: Option<&TenantId>) -> bool {
         self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE_FINDINGS)
     }

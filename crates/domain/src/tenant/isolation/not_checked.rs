@@ -6,8 +6,8 @@ use super::Rule;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The capability of a server whose `pg_stat_ssl` describes its clients.
-/// Behind a proxy that terminates TLS, it does not.
+/// The capability of a server whose `pg_stat_ssl` shows whether each client uses TLS. A server behind a proxy that
+/// terminates TLS lacks it.
 pub const SEES_TLS: &str = "sees_tls";
 
 /// What the check of a rule needs beyond the catalogs that every account can read.

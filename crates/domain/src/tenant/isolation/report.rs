@@ -155,8 +155,8 @@ fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Fi
     all.filter(move |finding| finding.is_open() && Some(&finding.group) == group)
 }
 
-/// Whether a finding reports an orphan that belongs to a tenant of this group.
-/// The agent had not learned of the tenant yet.
+/// Whether a finding reports as orphaned an object that in fact belongs to a tenant of this group. That happens when
+/// the agent ran its check before it had learned of the tenant.
 fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let known = found.tenant.as_ref().and_then(|id| state.tenants.get(id));
     found.rule == Rule::Unknown
@@ -170,8 +170,8 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
         })
 }
 
-/// Whether it names a replaced database that the registry still keeps on the agent's group. The copy that a move left
-/// there outlasts its tenant's deletion, and the agent cannot tell it from an orphan.
+/// Whether a finding names a replaced database that the registry still keeps on the agent's group. The database that a
+/// move left behind stays even after its tenant is deleted, and the agent cannot tell it from an orphan.
 fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let name = found.subject.strip_prefix(ORPHANED);
     let name = name.and_then(|object| object.strip_prefix("database "));

@@ -198,7 +198,7 @@ fn cancel(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusa
     let operations: Vec<OperationId> = run.running.values().flatten().cloned().collect();
     edit(state, at, &order.id, Run::stop);
     for operation in operations {
-        // Cancelling one operation frees a slot, which may have ended another that was queued.
+        // Check again: cancelling an earlier operation may have ended this one while it was queued.
         if state.operations.get(&operation).is_some_and(|known| !known.has_ended()) {
             let reason = format!("maintenance run {} was cancelled", order.id);
             operation::cancel(state, at, Cancel { operation, reason })?;

@@ -5,7 +5,8 @@
 //!    ▲◄──(another operation needed the database)──┘            │
 //!    └◄──────────────(a retry, unless it is done)──────────────┘
 //! ```
-//! Each tenant gets one background operation. A check is the exception: the members' integrity checks carry it out.
+//! Each tenant gets one background operation. An integrity check is the exception: it needs no operation, because each
+//! member's agent runs the check itself.
 
 pub mod check;
 mod command;
@@ -25,7 +26,7 @@ use crate::schema::migration::migrate::LockLimits;
 
 /// The most tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
-/// The most tenants that are maintained at once on one group. One slot for shared operations is left to backups.
+/// The most tenants that are maintained at once on one group. It leaves one of the server's slots free for a backup.
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
 /// The text that must be typed to confirm a job that blocks the application.
 pub const CONFIRMATION: &str = "full";

@@ -8,7 +8,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The tenants that can begin now, older runs first. The running tenants of all runs count towards a run's limit.
+/// The tenants that can begin now, older runs first. A run's limit per group also counts the tenants that other runs
+/// are maintaining there.
 pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     let mut runs: Vec<&Run> = open(state).collect();
     runs.sort_by_key(|run| run.started);

@@ -21,8 +21,8 @@ pub const INVALID_INDEXES_MAX: usize = 10_000;
 pub struct Maintain {
     pub run: MaintenanceId,
     pub job: Job,
-    /// The OIDs of the indexes that were invalid before a concurrent reindex began. They are kept here so that any
-    /// agent can tell which leftovers are this operation's.
+    /// The OIDs of the indexes that were invalid before a concurrent reindex began. They are kept in State so that any
+    /// agent, even after a failover, can tell which invalid indexes this operation has left behind.
     pub invalid_before: Option<Vec<u32>>,
     /// The step has only listed those indexes so far.
     pub has_only_listed: bool,
@@ -78,7 +78,7 @@ impl Workflow for Maintain {
         self.has_only_listed
     }
 
-    /// A tenant whose operation gave way to another one waits again.
+    /// Records the tenant's result in the run. A tenant whose operation was preempted goes back to waiting.
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         let tenant = &operation.tenant;
         edit(state, at, &self.run, |run| {
@@ -88,7 +88,8 @@ impl Workflow for Maintain {
             let proof = operation.steps.iter().flat_map(|step| &step.proof);
             let mut proof: Vec<&str> = proof.map(String::as_str).collect();
             if self.invalid_before.is_some() {
-                // This operation has either dropped the earlier leftovers, or reports them itself.
+                // Drop the warning of an earlier attempt. This one has either removed those invalid indexes, or reports
+                // them itself.
                 run.warnings.remove(tenant);
             }
             if operation.status != Status::Done {

@@ -4,7 +4,8 @@
 pub const PROVED_MS: u64 = 180_000;
 /// How long the result of an isolation check inside a database stays valid. It is longer because these checks are slow.
 pub const AUDITED_MS: u64 = 1_200_000;
-/// The number of tenants at which a round stops growing, which bounds its cost. With more, a full cycle takes longer.
+/// A round's share of work grows with the number of tenants only up to this many, which bounds its cost. With more
+/// tenants, covering all of them takes longer.
 const RENEWED_MAX: usize = 1_000;
 /// How late a cycle may finish. It is the longest interval between two rounds.
 const LATE_MS: u64 = 60_000;

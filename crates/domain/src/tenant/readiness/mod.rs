@@ -61,7 +61,7 @@ pub struct Unready {
 /// The result of a login probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// The login succeeded, over TLS and as the tenant's role. It has the schema version, if the role may read that.
+    /// The login succeeded, over TLS and as the tenant's role. `schema_version` is set if the role may read it.
     In {
         schema_version: Option<u32>,
     },
@@ -139,7 +139,7 @@ pub fn delta(
         if !is_here || tenant.status != Status::Active {
             return None;
         }
-        // Its move has closed the source on purpose.
+        // Skip a tenant whose online move is switching: the move has closed its database here on purpose.
         if crate::relocation::online::switch::is_held(state, &id) {
             return None;
         }
@@ -149,7 +149,8 @@ pub fn delta(
                 (Some(Cause::Epoch), why)
             }
             ProbeOutcome::In { schema_version } => {
-                // A migration commits before the registry learns of it.
+                // Ignore another version during a migration, because each file commits before the registry learns of
+                // it.
                 let is_migrating =
                     state.holder(&id).is_some_and(|o| o.kind == crate::machine::operation::Kind::Migrate);
                 match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {

@@ -82,8 +82,8 @@ pub enum Fake {
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
     ///
-    /// Every setting uses a field that release 0.2 knows, so that release refuses a newer rule instead of ignoring a
-    /// part.
+    /// Settings that were added after release 0.2 reuse the fields of that release. A node of release 0.2 therefore
+    /// refuses a newer rule. It would silently ignore a new field.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {

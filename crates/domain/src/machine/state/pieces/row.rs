@@ -1,8 +1,9 @@
 //! Positional rows for a tenant and for the head of an audit chain.
 //!
-//! Both list every field, so a new field does not compile without a column.
+//! Both conversions name every field, so adding a field without a column does not compile.
 //!
-//! Audit records hash a tenant's row: clusters at an earlier version must go on hashing the columns that they had.
+//! Audit records contain the hash of a tenant's row. If a column is added, a cluster at an earlier cluster version must
+//! keep hashing the row without it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

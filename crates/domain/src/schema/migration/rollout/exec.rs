@@ -73,7 +73,7 @@ fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
     Err(Refusal::field("version", why))
 }
 
-/// The caller takes the rollout over. Its tenants, waves and soak time stay.
+/// Resumes the open rollout with the caller as its actor. Its tenants, waves and soak time stay the same.
 fn resume(
     state: &mut State,
     at: Stamp,

@@ -4,8 +4,8 @@
 //! running ◄─► paused ─► aborted        any of them ─(rollback)─► running ◄─► paused
 //!    └─► done                                                       └─► rolled back
 //! ```
-//! A rollout does not store which tenants are done. That follows from their versions, so a tenant that is created or
-//! restored meanwhile is picked up like any other.
+//! A rollout does not store which tenants are done; it derives that from their versions. So a tenant that is created or
+//! restored during the rollout is migrated like any other.
 
 mod advance;
 mod exec;
@@ -68,7 +68,7 @@ pub struct Rollout {
     pub failures: OrdMap<TenantId, Failure>,
     /// Who or what paused it.
     pub detail: String,
-    /// When it last started or finished something. During the soak time, this is the end of that time.
+    /// When it last started or finished a migration. While it pauses between two waves, this is the end of that pause.
     pub progressed: Stamp,
     /// The current wave starts no migration before this.
     pub wave_opens: Stamp,

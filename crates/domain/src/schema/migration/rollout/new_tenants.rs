@@ -32,8 +32,8 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
             }
         }
         Status::Done if channel.new_tenant_limit.is_some_and(|limit| limit < rollout.to) => {
-            // Lift the limit only if this is now the most common version.
-            // A rollout that reached few tenants proves too little.
+            // Lift the limit only if the rollout's version is now the most common one. A rollout that reached few
+            // tenants does not show that the version is safe.
             let reached = most_common(state, rollout, |tenant| tenant.schema.applied.min(rollout.to));
             if reached.is_none_or(|reached| reached == rollout.to) {
                 let channel = Arc::make_mut(&mut channel);

@@ -93,7 +93,8 @@ impl Rollout {
     pub fn stage(&self, state: &State, tenant: &Tenant) -> Option<Stage> {
         let is_member = self.members.contains_key(&tenant.id);
         let is_new = tenant.status == Status::Provisioning;
-        // Down scripts drop data, so a rollback leaves alone a tenant that had its version before the rollout.
+        // Down scripts drop data. So a rollback covers only the tenants that this rollout migrated, and those that were
+        // created after it started.
         let may_join = !self.is_rolling_back || tenant.created > self.created;
         let is_concerned = is_member || (may_join && self.selection.holds(state, tenant));
         if !(is_in_use(tenant) || is_new) || !is_concerned {

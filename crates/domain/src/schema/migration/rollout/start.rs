@@ -142,8 +142,8 @@ pub(in crate::schema::migration) fn start(
     Ok(rollout.store(state))
 }
 
-/// The version that new tenants get after a rollback. Up-to-date tenants count too, so that rolling back a few tenants
-/// that were far behind does not take the whole channel back.
+/// The most common version among the selected tenants, which new tenants get after a rollback. Up-to-date tenants count
+/// too. Otherwise, rolling back a few tenants that were far behind would take the whole channel back to their version.
 fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {
@@ -176,8 +176,8 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     }
 }
 
-/// Trims earlier rollouts to keep State small.
-/// Only a channel's latest rollout that migrated anything can be rolled back.
+/// Trims earlier rollouts to keep State small. Their lists of members can be dropped, because only a rollback needs
+/// them, and only a channel's latest rollout that migrated a tenant can be rolled back.
 fn retire_earlier(state: &mut State, new: &Rollout) {
     let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
     for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {

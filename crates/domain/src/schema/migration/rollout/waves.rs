@@ -69,7 +69,8 @@ pub(super) fn divide<'a>(
     canary: &Canary,
     rules: &[WaveRule],
 ) -> Result<Division<'a>, Refusal> {
-    // Ids are random, so the waves are spread over the groups. A canary should have traffic and be free to start.
+    // Put active, idle tenants first, because a canary should have traffic and be able to start at once. Otherwise the
+    // order is by id, which is random, so each wave is spread over the groups.
     tenants.sort_by_key(|tenant| (tenant.status != Status::Active, tenant.operation.is_some()));
     let total = tenants.len();
     let mut division = Division { waves: Vec::new(), has_canary: false, left: tenants };

@@ -41,7 +41,8 @@ pub fn registry() -> Builder {
         [disk]
         reserve_mb = 8
         ballast_mb = 0
-        // Peer streams stay open until the drain timeout, so keep it short. No client call here takes that long.
+        // A stopping node waits the whole drain timeout for its peers' streams, so keep the timeout short. Client calls in
+        // these tests finish well within it.
         [runtime]
         drain_ms = 1_000
     };

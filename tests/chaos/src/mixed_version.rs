@@ -1,8 +1,8 @@
 //! Simulates nodes of two releases with one program.
 //!
-//! `REEVE_PRETEND_VERSION` sets the cluster versions that a node supports, and so whether it can read and propose the
-//! next version's one new command (used to create a region whose name begins with `next-`). No other difference between
-//! releases is simulated.
+//! `REEVE_PRETEND_VERSION` sets the cluster versions that a node supports. The simulated next version adds one command,
+//! which creates a region whose name begins with `next-`. Only nodes that support that version can read and propose the
+//! command. No other difference between releases is simulated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -124,7 +124,7 @@ pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBoo
         watching.spawn(async move {
             let mut rose_early = false;
             loop {
-                // Read the flag first, so that the last check starts after the end.
+                // Read the flag before the version, so that the last check runs after `is_over` was set.
                 let is_last = is_over.load(Ordering::SeqCst);
                 let version = cluster(&node).await.map_or(0, |seen| seen.cluster_version);
                 rose_early |= version > OLD && old_left.load(Ordering::SeqCst) > 0;

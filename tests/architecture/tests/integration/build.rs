@@ -18,7 +18,7 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn one_crate_is_built_with_the_features_of_the_whole_workspace() {
-    // Select these two as well: they have no library, so `reeve-features` cannot depend on them.
+    // Select the architecture and deploy crates too. They have no library, so `reeve-features` cannot depend on them.
     let selected = packages(&["-preeve-features", "-preeve-architecture", "-preeve-deploy"]);
     let whole = packages(&["--workspace"]);
     let missing: Vec<_> = whole.difference(&selected).collect();

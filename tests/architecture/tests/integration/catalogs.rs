@@ -5,7 +5,7 @@ use crate::workspace::files;
 const ALLOWED: &str = "crates/host/src/catalog_edits.rs";
 /// The words before the table that a statement writes.
 const WRITES: [&str; 6] = ["update", "update only", "delete from", "insert into", "merge into", "truncate"];
-/// The words before the name of a new object, unless they are part of a statement in [`USES`].
+/// The words that precede an object's name when it is created. After one of the verbs in [`USES`], they do not create it.
 const KINDS: [&str; 12] = [
     "function",
     "procedure",
@@ -32,7 +32,7 @@ fn edits(text: &str) -> Vec<String> {
         .join(" ")
         .to_lowercase()
         .replace('"', "")
-        // This is how an expression names an operator.
+        // `OPERATOR(pg_catalog.=)` only uses an operator, so it must not be taken for `CREATE OPERATOR`.
         .replace("operator(pg_catalog.", "(");
     let words: Vec<&str> = code
         .split(|c: char| !(c.is_alphanumeric() || c == '_' || c == '.'))

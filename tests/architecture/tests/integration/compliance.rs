@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::workspace::root;
 
-/// The last heading of each table that maps controls.
+/// The last column heading of each table that maps compliance controls to tests.
 const HEADING: &str = "| Test |";
 
 #[test]

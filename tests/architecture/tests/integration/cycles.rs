@@ -22,7 +22,8 @@ fn graph(files: &[(String, String)]) -> Graph {
     graph
 }
 
-/// The imports that are part of a cycle, and those through a re-export at the root, which could hide one.
+/// The imports that are part of a cycle. Imports of a re-export at the crate's root are reported too, because they could
+/// hide a cycle.
 fn problems(graph: &Graph) -> Vec<String> {
     let mut problems = Vec::new();
     for (from, named) in graph {

@@ -81,7 +81,8 @@ fn only_the_archive_uses_sled() {
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:#?}");
 }
 
-/// The commands that the CLI's shared code names. `app.rs` dispatches to them, and unit tests may use them as examples.
+/// The places where the CLI's shared code names a command's module. Two are exempt: `app.rs`, which dispatches to the
+/// commands, and unit tests, which may use commands as examples.
 fn commands_in_shared_code(mut files: Vec<(String, String)>) -> Vec<String> {
     files
         .retain(|(file, _)| !file.starts_with("crates/cli/src/commands/") && file != "crates/cli/src/app.rs");

@@ -1,11 +1,12 @@
-//! `crates/domain/src` holds only subjects, and each subject uses only those that the table lists.
+//! Each folder in `crates/domain/src` is one subject, such as `backup`, and uses only the subjects that `MAY_USE` lists.
 
 use crate::workspace::{crate_sources, paths_from_root, top_module};
 
 /// What every subject may use. The first four are value types from `reeve-types`.
 const SHARED: &str = "digest ids secret values machine access::role cluster::version";
 
-/// Each subject, and what else it may use. Only `compliance` reads a report, but `machine` stores the alerts.
+/// Each subject, and what else it may use. Only `compliance` may use all of `monitoring`. `machine` may use
+/// `monitoring::alert`, because it stores the alerts.
 const MAY_USE: [(&str, &str); 12] = [
     ("access", "backup group tenant"),
     ("audit", "access backup group"),

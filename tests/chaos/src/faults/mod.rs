@@ -22,7 +22,7 @@ use crate::chaos_fleet::NodeRole::{self, Follower, Leader};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill(node::kill::KillTarget),
-    /// Kills all nodes, and restarts the old leader together with the most outdated follower first.
+    /// Kills all nodes. The old leader and an outdated follower restart first, and the up-to-date followers later.
     RiseWithoutWitness,
     Pause(NodeRole),
     /// Cuts a node off from the other nodes in both directions. Clients still reach it.

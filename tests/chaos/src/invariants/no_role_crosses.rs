@@ -73,7 +73,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
         let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
         let request = GetCredentialRequest { tenant_id: resolution.tenant.to_string(), ..Default::default() };
         let credential = service.api().resolver().get_credential(request).await?.into_inner();
-        // A tenant that was just resumed resolves before its agent has lifted the block.
+        // Retry, because a tenant that was just resumed resolves before its agent admits its logins again.
         until("a tenant's own login", TIMEOUT, async || {
             let code = knock(&resolution, &credential, &resolution).await?;
             Ok(code.is_empty().then_some(()))
@@ -145,7 +145,8 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
 pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "no cross-tenant login was attempted");
     for tried in &seen.tries {
-        // On another region's instance the role does not exist, but `pg_hba.conf` gives the same error.
+        // A login to another region's instance gets the same error. The role does not exist there, but `pg_hba.conf`
+        // rejects the login before that matters.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
         ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);
     }

@@ -1,4 +1,5 @@
-//! No resolve returns a host that is fenced at its revision; a linearizable one returns no fenced host.
+//! No resolve returns a host that is fenced at the response's revision. A linearizable resolve never returns a host that
+//! is fenced for the whole duration of the call.
 
 use anyhow::{Result, ensure};
 
@@ -86,7 +87,7 @@ mod tests {
         History {
             answers: vec![
                 answer(Level::Linearizable, 1, 9, &["a"]),
-                // A stale read from before the fence, with a matching revision.
+                // A stale read during the fence may still name the host, because its revision is from before the fence.
                 answer(Level::Stale, 4, 9, &["a"]),
                 answer(Level::Stale, 5, 10, &[]),
                 answer(Level::Linearizable, 5, 10, &[]),

@@ -129,7 +129,8 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let node = &self.nodes[at];
             if node.is_answer {
-                // This is a response, so its operation had to be placed already: backtrack.
+                // The search has reached the response of an operation that is not placed. No later call may precede that
+                // operation, so backtrack.
                 if order.len() > longest.len() {
                     longest = order.iter().map(|(call, _)| self.nodes[*call].op).collect();
                 }

@@ -124,7 +124,7 @@ impl ChangeWorkload {
         let slug = slug(self.made);
         self.made += 1;
         let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
-        // Return no revision, because the response may already reflect a later change.
+        // Return no revision, because the tenant in the response may already include a later change.
         let answer = self.api.tenants().create_tenant(patiently(order)).await;
         answer.map(|_| None)
     }

@@ -77,8 +77,8 @@ impl Bank {
         Ok(Bank { record, _services: services, fixed: JoinSet::new() })
     }
 
-    /// Replaces the writers that ignore the registry with one for each login. They reconnect for as long as they run, so a
-    /// server that takes a write after the tenant has left it loses an acknowledged transfer.
+    /// Replaces the direct writers, which ignore the registry, with one for each login. They keep reconnecting to the same
+    /// server. If that server accepts a write after the tenant has moved away, `check` reports the transfer as lost.
     pub async fn write_directly(&mut self, logins: Vec<PgConnectOptions>) {
         self.fixed.shutdown().await;
         for login in logins {
@@ -101,7 +101,7 @@ impl Bank {
         self.record.lock().acked_by_services
     }
 
-    /// Why their writes have failed since the last call.
+    /// The errors of the writers that use the client, since the last call of this method.
     pub fn take_errors(&self) -> Vec<String> {
         std::mem::take(&mut self.record.lock().errors)
     }

@@ -83,7 +83,8 @@ async fn run(service: Fleet, tenant: Selector, record: Arc<Mutex<Record>>) {
     }
 }
 
-/// A write has no timeout, so that a slow machine fails none. It is given up when the tenant's primary changes.
+/// A write has no timeout, so that it cannot fail just because the machine is slow. It is abandoned when the tenant's
+/// primary changes.
 async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
     let resolution = service.resolve(tenant).await?;
     let insert = async {

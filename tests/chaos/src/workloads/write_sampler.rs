@@ -75,8 +75,8 @@ impl WriteSampler {
         });
     }
 
-    /// Makes its commits wait for standbys, like any other client's. When a frozen host resumes, only that prevents a
-    /// write in the moment before the guard runs.
+    /// Makes the sampler's commits wait for standbys, like any other client's. Use this when a whole host is frozen. After
+    /// the thaw, the old primary runs for a moment before its guard stops it, and would accept a commit that does not wait.
     pub fn use_synchronous_commits(&self) {
         self.shared.is_synchronous.store(true, Ordering::SeqCst);
     }

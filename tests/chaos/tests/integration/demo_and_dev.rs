@@ -25,8 +25,8 @@ fn running_in(dir: &str) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// What still runs after a fleet has stopped. The worker of an interrupted base backup gets time to exit: it does so by
-/// itself, once it notices that pgBackRest's main process has ended.
+/// The processes that still run after a fleet has stopped. pgBackRest's workers get time to exit. After an interrupted
+/// base backup they exit by themselves, once they notice that their main process has ended.
 fn left_running_in(dir: &str) -> Result<BTreeSet<String>> {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {

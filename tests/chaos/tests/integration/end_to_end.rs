@@ -69,7 +69,7 @@ async fn every_node_accepts_writes_that_reach_postgres(fleet: &Fleet) -> Result<
         ensure!(&database == id && kinds == 2, "{slug}: {database} with {kinds} kinds");
     }
     service.close().await;
-    // A linearizable read on any node sees it too.
+    // A linearizable read on any node finds each tenant.
     for node in fleet.nodes() {
         for (slug, id) in &made {
             let claim = Claim { kind: claim::Kind::Slug.into(), key: slug.clone() };
@@ -110,7 +110,7 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
 async fn a_watch_resumes_without_a_gap(fleet: &Fleet) -> Result<()> {
     let api = Api::connect(&fleet.addresses(), &fleet.enroll(Role::Service, "watcher", &[]).await?)?;
     let (mut after, mut seen) = (0, Vec::new());
-    // The node that answers may apply the watcher's enrollment a moment later.
+    // Retry, because the node that answers may not have applied the watcher's enrollment yet.
     until("a first listing", TIMEOUT, async || {
         Ok(listen(&api, &mut after, &mut seen, async |_| Ok(true)).await?.then_some(()))
     })

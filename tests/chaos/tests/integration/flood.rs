@@ -27,8 +27,8 @@ static SERIAL: Mutex<()> = Mutex::const_new(());
 /// The limit for a node's resident memory during a flood.
 const RESIDENT_MAX: u64 = 512 << 20;
 
-/// Reads the cluster from any node that answers. The flooded node may not: a new connection queues with the others from
-/// its address, which is also the flooder's.
+/// Reads the cluster from any node that answers. The flooded node may not answer: the admin has the same address as the
+/// flooder, so the admin's new connection queues behind the flooder's.
 async fn cluster(admin: &Api) -> Result<GetClusterResponse> {
     until("a node to answer an admin", TIMEOUT, async || {
         let mut request = Request::new(GetClusterRequest::default());

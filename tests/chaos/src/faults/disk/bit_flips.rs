@@ -31,7 +31,7 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     world.fleet.wait_whole().await?;
     let others = world.others(FOUNDER);
     let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
-    // Use one draw regardless of the number of files, so that later random choices stay reproducible.
+    // Take exactly one value from the shared generator, so that later faults do not depend on the number of files.
     let mut chance = StdRng::seed_from_u64(world.chance.random());
     let node = world.fleet.node(id)?;
     node.stop().await?;

@@ -11,7 +11,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// The exit status of a node that ran out of disk space or file descriptors, and may be restarted.
 const TEMPORARY_FAILURE: i32 = 75;
 
-/// Returns whether the node exited and was restarted, which happens if it must open a file to change its log.
+/// Returns whether the node exited and was restarted. A node exits if it must open a file to change its Raft log.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;

@@ -16,9 +16,9 @@ pub enum KillTarget {
     All,
 }
 
-/// The delay between nodes. It is short enough not to trigger an election.
+/// The delay that is added to messages between nodes. It is short enough not to trigger an election.
 const SLOW: Duration = Duration::from_millis(80);
-/// How long after a restart a leader is established, with that delay.
+/// How long the restarted nodes need to establish a leader while their messages are delayed by `SLOW`.
 const SETTLED_MIN: Duration = Duration::from_secs(2);
 
 pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -> Result<()> {
@@ -44,9 +44,9 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     Ok(())
 }
 
-/// Kills a follower, lets the others continue, and then kills them too. The old leader restarts with the outdated
-/// follower, and the nodes that also have the latest writes restart later. Messages between nodes are delayed
-/// meanwhile, so that clients send requests before the two have established what is committed.
+/// Kills a follower, lets the others continue, and then kills them too. The old leader and the outdated follower restart
+/// first, and the up-to-date followers later. Meanwhile messages between nodes are delayed, so that clients' requests
+/// arrive before the two restarted nodes have established which entries are committed.
 pub async fn all_to_rise_without_a_witness(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     let leader = world.id(NodeRole::Leader).await?;
     let away = world.id(NodeRole::Follower).await?;

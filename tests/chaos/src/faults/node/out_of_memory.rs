@@ -8,7 +8,7 @@ use reeve_local::Node;
 /// The root of memory cgroups in cgroup v1. `SECOND` is the root in v2.
 const FIRST: &str = "/sys/fs/cgroup/memory";
 const SECOND: &str = "/sys/fs/cgroup";
-/// How much more memory the node may use. Both versions count only memory allocated after the process joined.
+/// How much more memory the node may use. Cgroups count only the memory that a process allocates after it has joined.
 const LEFT_BYTES: u64 = 1 << 20;
 
 /// A memory cgroup for one process, removed when this value is dropped.

@@ -1,4 +1,4 @@
-//! The leader and a follower share only a third node: responses stay correct and a majority is found.
+//! The leader and a follower are cut off from each other, but both reach the third node: responses stay linearizable.
 
 use anyhow::Result;
 

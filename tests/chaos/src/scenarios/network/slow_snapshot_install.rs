@@ -1,6 +1,6 @@
 //! A follower installs a snapshot over links so slow that the log is compacted again meanwhile.
 //!
-//! It is also stopped in the middle of a transfer. The others keep working, and it converges in the end.
+//! The follower is also paused during a transfer. The other nodes keep working, and the follower catches up in the end.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const FAR: u64 = 100;
 const SNAPSHOT_ENTRIES: &str = "20";
 const TRAILING_ENTRIES: &str = "2";
-/// The link delay. A snapshot transfer takes three one-way trips, while the log is compacted every 20 entries.
+/// The link delay. A snapshot transfer takes three one-way trips, in which the leader compacts its log again.
 const SLOW: Duration = Duration::from_millis(250);
 /// Three election timeouts.
 const STOPPED: Duration = Duration::from_millis(1_500);
@@ -36,7 +36,7 @@ pub async fn play() -> Result<()> {
         let before = applied(world).await?;
         node.kill9()?;
         goes_on(world, before + FAR).await?;
-        // Any snapshot that the node began before it was killed has a lower index than this.
+        // Any snapshot that the node itself began before it was killed has a lower index than this.
         let before = before + FAR / 2;
         for other in world.others(id) {
             world.fleet.hops().set_between(id, other, ProxyMode::Delay(SLOW));
@@ -59,7 +59,7 @@ pub async fn play() -> Result<()> {
         })
         .await?;
 
-        // The log after the first snapshot is compacted before that is installed, so a second one is needed.
+        // While the first snapshot is transferred, the leader purges the entries after it. So a second one is needed.
         until("a second snapshot", TIMEOUT, async || Ok((taken_in(node).await? >= 2).then_some(()))).await?;
         let now = applied(world).await?;
         goes_on(world, now + FAR).await?;
@@ -82,7 +82,7 @@ async fn goes_on(world: &ChaosFleet, upto: u64) -> Result<()> {
     until("the others to go on", TIMEOUT, async || Ok((applied(world).await? >= upto).then_some(()))).await
 }
 
-/// Whether a partial snapshot is newer than anything that this node had, which means that it is being received.
+/// Whether the node is receiving a snapshot: it has a partial snapshot file with an index above `had`.
 fn is_coming(snapshots: &Path, had: u64) -> Result<bool> {
     for entry in std::fs::read_dir(snapshots)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

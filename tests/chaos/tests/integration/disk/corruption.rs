@@ -18,7 +18,7 @@ const DAMAGE: &str = "found damaged data on the disk";
 
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
-    // Take snapshots often, and keep a log that reaches back to the older one.
+    // Take snapshots often, and keep enough of the log that a node can fall back to its older snapshot.
     let settings = toml::toml! {
         [raft]
         snapshot_entries = 20
@@ -37,7 +37,7 @@ async fn write(fleet: &Fleet, names: &str, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// A follower with seeds in its configuration.
+/// A follower other than node 1. Node 1 has no seed addresses in its configuration, which `rejoin` needs.
 async fn follower(fleet: &Fleet) -> Result<&Node> {
     let leader = fleet.leader().await?.id();
     fleet.node(if leader == 3 { 2 } else { 3 })
@@ -201,7 +201,7 @@ async fn large_archives_open_in_the_background_without_losing_records() -> Resul
         node.stop().await?;
     }
     for node in fleet.nodes() {
-        // Enlarge the file with unused space.
+        // Pad the archive's file, so that it is large enough to be opened in the background.
         let db = node.data_dir().join("archive/sled/db");
         std::fs::File::options().write(true).open(db)?.set_len(129 << 20)?;
         node.start()?;
@@ -266,7 +266,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     fleet.shutdown().await
 }
 
-/// Flips every bit of the files that hold a node's id. The node must refuse to start, and name the file.
+/// Flips each bit of the files that hold a node's id, one at a time. The node must refuse to start, and name the file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flipped_bit_in_a_node_id_file_is_reported_with_the_file_name() -> Result<()> {
     let fleet = registry().nodes(2).start().await?;

@@ -117,10 +117,10 @@ async fn failed_archive_block_flush_is_not_retried_and_loses_no_record() -> Resu
     Ok(())
 }
 
-/// A thin-provisioned volume reports ENOSPC at flush time. The kernel drops the pending writes in that case too.
+/// A thin-provisioned volume reports ENOSPC at flush time. As after an I/O error, the kernel drops the pending writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_index_flush_without_space_is_not_retried_and_drops_the_page_cache() -> Result<()> {
-    // sled flushes with the first call, and the registry follows with the second.
+    // sled flushes with `sync_file_range`, and the registry then calls `fdatasync`. Fail each in turn.
     for call in ["sync_file_range", "fdatasync"] {
         let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
         ensure!(failed.is_once(FOR_NOW, "No space left"), "{call}: {failed:?}");
@@ -249,9 +249,9 @@ async fn a_node_that_trusts_its_restored_folder_is_found() -> Result<()> {
     Ok(())
 }
 
-/// Restores an old copy of a node's entire folder, including its durable mark, so the folder is self-consistent. The
-/// writes acknowledged since then exist only on a node that is down. The third node missed them, and only remembers how
-/// far the other two logs had been.
+/// Restores an old copy of a node's entire folder. The copy includes the file that records how far the log was flushed,
+/// so the node cannot detect the rollback by itself. The writes acknowledged since the copy exist only on the old
+/// leader, which is down. The third node missed those writes, but remembers how long the other nodes' logs were.
 async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     let fleet = registry.start().await?;
     let up = fleet.leader().await?;

@@ -160,7 +160,7 @@ async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
         let seen = cluster(node).await;
         seen.with_context(|| format!("reading at node {}", node.id()))?;
     }
-    // A vote is written on a full disk, too.
+    // An election must succeed too, although each node has to write its vote to a full disk.
     let leader = fleet.leader().await?;
     leader.pause();
     until("another leader", TIMEOUT, async || {
@@ -181,7 +181,7 @@ async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
         disk.clear()?;
     }
     until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
-    // A majority accepts writes before the last node has noticed its free space.
+    // Wait for every node, because writes resume as soon as a majority has noticed its free space.
     for node in fleet.nodes() {
         wait_for(node, "reeve_disk_full", "0").await?;
     }
@@ -371,7 +371,8 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
 async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()> {
     let fleet = registry().start().await?;
     let slow = fleet.leader().await?;
-    // Recreating the ballast blocks in `fallocate` for longer than this test runs.
+    // Besides slowing the flushes, make the node recreate its ballast file, and block that `fallocate` for longer than the
+    // test runs.
     let flushes = ["-e", "inject=fdatasync:delay_enter=4000000"];
     let slow_fallocate = ["-e", "inject=fallocate:delay_enter=90000000"];
     let fault = [flushes, slow_fallocate].concat();

@@ -32,7 +32,7 @@ async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -
     ensure!(!primary.is_running(), "the frozen PostgreSQL was not killed");
     primary.agent.postgres().thaw();
 
-    // Now also freeze its agent and its guard.
+    // Now freeze the whole host: PostgreSQL, the agent and the guard.
     group.sampler.use_synchronous_commits();
     let primary = group.recover().await?;
     group.fleet.freeze_host(primary.name())?;
@@ -67,7 +67,7 @@ async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Res
     ensure!(!response.lease_granted, "{topology:?}");
     ensure!(topology.epoch > old_epoch && topology.leader != primary.name(), "{topology:?}");
 
-    // The agent reads a late lease from its socket, and receives nothing newer.
+    // Once resumed, the agent reads a delayed lease from its socket. Cut it off, so that it receives nothing newer.
     group.fleet.cut_from_registry(primary.name());
     primary.agent.resume();
     tokio::time::sleep(BEYOND_LEASE).await;

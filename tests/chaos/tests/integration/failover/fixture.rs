@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 pub const GROUP: &str = "vn-1";
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-/// The writers' tenant. The sampler has its own, which no test changes.
+/// The writers' tenant. The sampler has a separate tenant, which no test changes.
 pub const TENANT: &str = "writers";
 /// Long enough for every lease from before a fault to expire, and for a failover to begin.
 pub const BEYOND_LEASE: Duration = Duration::from_millis(LEASE_MS * 3 / 2);
@@ -139,7 +139,7 @@ impl LoadedGroup {
         for member in self.wait_status("the members", |_| true).await?.members {
             self.fleet.restore_host(&member.name)?;
         }
-        // Reports from before a fault stay visible for a moment, so each round checks PostgreSQL itself too.
+        // Reports from before a fault stay visible for a moment, so each attempt also queries PostgreSQL directly.
         let (primary, acked, present) = until("a healthy group", 2 * TIMEOUT, async || {
             let name = self.fleet.wait_replicated(GROUP).await?.name();
             let members = self.fleet.replication(GROUP).await?.members;
@@ -209,7 +209,7 @@ impl LoadedGroup {
         }
     }
 
-    /// Fails unless this primary still acknowledges writes after every lease from before has expired.
+    /// Waits until any lease that is held now has expired. Fails unless this primary still acknowledges writes then.
     pub async fn keeps_writing(&self, primary: &Primary) -> Result<()> {
         tokio::time::sleep(BEYOND_LEASE).await;
         let stopped =

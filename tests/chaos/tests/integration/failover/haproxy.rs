@@ -42,7 +42,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
     old.postgres().ask("postgres", write).await?;
     wait_status(new, "GET", "/replica?lag=64kB", 503).await?;
     wait_status(new, "GET", "/replica", 503).await?;
-    // The standby restarts without its listener, and its replay is still paused afterwards.
+    // The agent restarts the standby without a TCP listener. Its replay must still be paused afterwards.
     until("the restart", TIMEOUT, async || {
         let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
         Ok((new.postgres().ask("postgres", is_held).await? == "t").then_some(()))

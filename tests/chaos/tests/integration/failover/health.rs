@@ -22,7 +22,7 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
     overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
     held_replay_blocks_no_failover(&group).await.context("replay held up")?;
     hung_postmaster_is_replaced(&group).await.context("postmaster hung")?;
-    // The sampler's commits wait for no standby, so it could write on a promoted one until the agent notices.
+    // Stop the sampler. Its commits wait for no standby, so it could write on the standby that is promoted by hand below.
     group.sampler.stop().await;
     promoted_standby_is_cloned(&group).await.context("promoted by hand")?;
     group.finish().await
@@ -30,7 +30,7 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
 
 async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     let standby = group.recover().await?.standbys.remove(0);
-    // As a former primary, it may report commits that were still waiting at a failover.
+    // Record the diverged WAL that the standby already reports. It may have some from when it was the primary.
     let before = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let before = before.await?;
     let marker = standby.postgres().data_dir().join("from-before-the-promotion");
@@ -64,8 +64,8 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Hangs only the postmaster, so sessions and standbys keep working. The successor has replayed an unlogged sequence
-/// after its last restartpoint.
+/// Hangs only the postmaster, so sessions and standbys keep working. The test also creates an unlogged sequence just
+/// before, and checks that the successor can use it although no restartpoint has followed.
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -109,7 +109,8 @@ async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connectio
     group.finish().await
 }
 
-/// Takes every connection, including those that are reserved for the agent, for longer than a fault may last.
+/// Takes every connection, including those reserved for the agent. It holds them for longer than the agent would
+/// tolerate a real fault.
 async fn exhausted_connections_are_no_fault(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -153,9 +154,9 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
     })
     .await?;
 
-    // A promotion that the agent misses, and whose only trace is the timeline.
+    // Next, promote the standby while its agent is down, and make it a standby again. Only its timeline reveals that.
     group.recover().await?;
-    // The sampler's commits wait for no standby, so it would write on the one that is promoted below.
+    // Stop the sampler. Its commits wait for no standby, so it would write on the promoted standby.
     group.sampler.stop().await;
     let marker = postgres.data_dir().join("from-before-the-promotion");
     fs::write(&marker, "")?;
@@ -205,7 +206,8 @@ async fn overrides_are_reset(group: &LoadedGroup) -> Result<()> {
     Ok(())
 }
 
-/// One standby has the higher limit only in its configuration. The other has an override when it is promoted.
+/// Raises `max_connections`, and restarts only one standby, which then takes over despite an `ALTER SYSTEM` override.
+/// The other standby still runs with the lower limit, so its agent must restart it.
 async fn low_limits_are_raised(group: &LoadedGroup) -> Result<()> {
     let standbys = group.recover().await?.standbys;
     let (successor, other) = (standbys[0].postgres(), standbys[1].postgres());
@@ -262,14 +264,14 @@ async fn full_disk_loses_nothing_and_a_single_server_recovers_once_there_is_spac
             group.fleet.lose_host(member.name())?;
             group.fleet.restore_host(member.name())?;
         }
-        // Let its restarts fail for a while.
+        // Leave the disk full for a while, so that several restarts of PostgreSQL fail.
         tokio::time::sleep(Duration::from_secs(5)).await;
         disk.clear()?;
         group.wait_write().await.with_context(|| format!("agent restarted: {restarts_agent}"))?;
         let acked = group.writers.acked();
         acked_rows_survive::verify(&acked, &acked_rows_survive::observe(postgres, &group.database).await?)?;
     }
-    // The fleet can remove its folder only after this.
+    // Stop the host and unmount the disk, or the fleet could not remove its folder.
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await

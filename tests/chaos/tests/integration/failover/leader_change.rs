@@ -99,7 +99,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     })
     .await?;
 
-    // A follower asks the leader which member restarts next.
+    // The members call a follower, which must ask the leader which member restarts next.
     let restart =
         v1::RestartGroupRequest { request_id: request_id(), group: GROUP.into(), ..Default::default() };
     fleet.api().groups().restart_group(restart).await?;

@@ -27,19 +27,19 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
         .await?;
     lose(&group, &primary).await?;
 
-    // It dies just after the registry has added a member to the quorum, which then needs two of four.
+    // The primary dies just after the registry has added a member to the quorum. Commits then wait for two of four.
     let primary = group.recover().await?;
     let new = group.add_member("vn").await?;
     group.wait_member(new.name(), "to join the quorum", |member| member.in_quorum).await?;
     lose(&group, &primary).await?;
 
-    // It dies before it learns of a removal.
+    // The primary dies before it learns that a standby was removed.
     let primary = group.recover().await?;
     group.fleet.cut_from_registry(primary.name());
     group.manage(Action::RemoveMember(primary.standbys[0].name().to_owned())).await?;
     lose(&group, &primary).await?;
 
-    // It dies just after applying a removal, after which commits wait for one standby instead of two.
+    // The primary dies just after applying a removal, after which commits wait for one standby instead of two.
     let primary = group.recover().await?;
     let removed = primary.standbys[0].name();
     group.manage(Action::RemoveMember(removed.to_owned())).await?;
@@ -94,7 +94,7 @@ async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() 
     group.wait_write().await?;
     let first = group.fleet.agents()[0].clone();
     let postmaster = first.postgres().pid();
-    // SIGTERM would stop PostgreSQL too. The new agent adopts it.
+    // Kill the agent, because SIGTERM would stop PostgreSQL too. The new agent adopts the running PostgreSQL.
     first.kill9_and_keep_down()?;
     install(&current.agent, &installed.agent)?;
     first.start()?;

@@ -29,7 +29,7 @@ async fn lost_host_is_replaced(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Clients still reach it.
+/// The primary is cut off from the registry and from its standbys, but clients still reach it.
 async fn isolated_primary_stops_itself(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     group.fleet.cut_from_registry(primary.name());

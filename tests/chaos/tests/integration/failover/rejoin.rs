@@ -58,7 +58,8 @@ async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline(
     let standby = standby.context("no other standby")?;
     group.fleet.lose_host(standby.name())?;
 
-    // As if it had received only half of what precedes the new timeline in that segment.
+    // A new timeline's first segment starts with WAL from the old timeline. Zero the segment from the middle of that part
+    // on, as if the standby had crashed while receiving it.
     let wal = standby.postgres().data_dir().join("pg_wal");
     let history = std::fs::read_to_string(wal.join("00000002.history"))?;
     let begins = history.split(['/', '\t']).nth(2).context("no position")?;
@@ -124,7 +125,7 @@ async fn a_primary_without_space_for_wal_is_replaced_and_rejoins_once_it_has_spa
     ensure!(group.wait_failover(&primary).await? != member.name());
     disk.clear()?;
     group.recover().await?;
-    // The fleet can remove its folder only after this.
+    // Stop the host and unmount the disk, or the fleet could not remove its folder.
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await

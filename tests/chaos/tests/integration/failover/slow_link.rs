@@ -113,7 +113,7 @@ async fn switch_over(group: &LoadedGroup) -> Result<()> {
 async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     group.fleet.set_replication_links(SLOW);
-    // The stop takes longer than `Agent::stop` waits.
+    // Do not use `Agent::stop`. The stall makes the shutdown outlast its timeout, after which it would kill the agent.
     primary.agent.begin_stop();
     stall(group).await;
     let successor = group.wait_failover(&primary).await?;
@@ -122,7 +122,7 @@ async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
-/// Recovery checks that every acknowledged row is on every member.
+/// Checks that the handover had this cause and lost nothing. `recover` checks that every member has every acknowledged row.
 async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Cause) -> Result<()> {
     group.recover().await?;
     let status = group.fleet.replication(GROUP).await?;

@@ -43,7 +43,7 @@ async fn half_a_second_each_way_to_the_registry_stops_nothing() -> Result<()> {
 async fn flushes_of_300_ms_on_every_disk_stop_nothing() -> Result<()> {
     let disks = SlowDisks::compile(Duration::from_millis(300))?;
     let group = start(disks.install(builder())).await?;
-    // A rewind waits for a checkpoint, which flushes hundreds of files one by one.
+    // Let the group recover on fast disks. A rewind waits for a checkpoint, which flushes hundreds of files one by one.
     change_primaries(&group, || disks.set_slow(true), || disks.set_slow(false)).await?;
     disks.set_slow(true)?;
     onboard_and_back_up(&group).await?;
@@ -77,7 +77,7 @@ async fn start(builder: Builder) -> Result<LoadedGroup> {
     Ok(group)
 }
 
-/// The group recovers from each change between `speed_up` and the next `slow_down`.
+/// Replaces the primary in three ways. Each change runs after `slow_down`, and the group recovers after `speed_up`.
 async fn change_primaries(
     group: &LoadedGroup,
     slow_down: impl Fn() -> Result<()>,

@@ -12,7 +12,7 @@ use sqlx::postgres::PgConnectOptions;
 use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
-/// The paths in a member's folder that each round damages. No file of a round can substitute for another of that round.
+/// The paths in a member's folder that each round damages. Files that can substitute for each other are in separate rounds.
 const ROUNDS: [&[&str]; 8] = [
     &["agent/replication.json"],
     &["agent/doors/doors.json"],
@@ -79,7 +79,7 @@ async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a
     }
     ensure_no_open_finding(&fleet).await?;
 
-    // As if its disk were not mounted.
+    // Move the data directory away, as if its disk were not mounted.
     agent.stop().await?;
     let (data_dir, away) = (agent.postgres().data_dir(), agent.dir().join("away"));
     fs::rename(data_dir, &away)?;
@@ -166,7 +166,7 @@ fn other_files(agent: &Agent) -> Result<Vec<PathBuf>> {
 impl Damage {
     fn apply(self, path: &Path) -> Result<()> {
         match (fs::metadata(path), self) {
-            // Not every role has every file.
+            // Skip a missing file. Some files exist only on a primary, or only on a standby.
             (Err(_), _) => {}
             (Ok(_), Damage::Deleted) => fs::remove_file(path)?,
             (Ok(file), Damage::Zeroed) => fs::write(path, vec![0; file.len() as usize])?,

@@ -47,7 +47,8 @@ async fn a_password_rotation_continues_on_the_new_primary() -> Result<()> {
         let rotate = RotateCredentialRequest {
             request_id: request_id(),
             tenant: TENANT.to_owned(),
-            // The test's own copy of the password is never acknowledged.
+            // Keep the grace period short. The rotation waits for all of it, because this test fetched the old password
+            // and never acknowledges the new one.
             grace: Some(std::time::Duration::from_secs(2).try_into()?),
             ..Default::default()
         };
@@ -124,7 +125,7 @@ async fn write_as(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
     Ok(())
 }
 
-/// The member's first answer to this login from this address.
+/// Whether the member refuses this login from this address. Connection errors are retried, but the first answer counts.
 async fn is_refused(
     group: &LoadedGroup,
     member: &str,
@@ -146,7 +147,8 @@ async fn is_refused(
     .await
 }
 
-/// Returns a port whose first connection reaches `target` from another loopback address, which sqlx cannot choose.
+/// Returns a port that relays one connection to `target`, with `from` as the source address. sqlx cannot choose a source
+/// address itself.
 async fn relay_once(from: Ipv4Addr, target: u16) -> Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();

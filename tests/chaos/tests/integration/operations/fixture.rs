@@ -47,7 +47,8 @@ impl Case {
         const ANYBODY: [Victim; 3] = [Victim::Agent, Victim::Postgres, Victim::Leader];
         let mut all = Vec::new();
         for step in goals.into_iter().map(Goal::as_str) {
-            // Only the agent is affected by whether an outcome is journaled yet.
+            // At "after" the step is done but not yet journaled. Kill only the agent there: for the other victims, that
+            // moment is the same as "journaled".
             let moments: [(_, &[Victim]); 3] =
                 [("before", &ANYBODY), ("after", &[Victim::Agent]), ("journaled", &ANYBODY)];
             for (moment, victims) in moments {
@@ -136,8 +137,8 @@ impl PausableFleet {
 
     /// Waits until the agent has paused.
     pub async fn is_there(&self) -> Result<()> {
-        until("the agent to come there", TIMEOUT, async || {
-            Ok(self.file("the agent to reach the failpoint").exists().then_some(()))
+        until("the agent to reach the failpoint", TIMEOUT, async || {
+            Ok(self.file("here").exists().then_some(()))
         })
         .await
     }

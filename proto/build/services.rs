@@ -5,7 +5,8 @@
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// The services that keep tonic's own code. Their calls are frequent, and that code saves a copy of each message.
+/// The services that keep tonic's own code. They are called often, and tonic's code avoids the extra copy of each
+/// message that `src/unary.rs` makes.
 const UNCHANGED: [&str; 2] = ["PeerService", "ResolverService"];
 
 pub struct Generator(Box<dyn ServiceGenerator>);

@@ -17,7 +17,8 @@ use crate::v1::{
 };
 use crate::values::time;
 
-/// Keeps these signatures apart from everything else that an agent's key signs.
+/// The start of the signed bytes. It prevents a signature that the agent made for another purpose from passing as a
+/// segment's.
 const PREFIX: &[u8] = b"reeve audit segment, format 1\0";
 
 /// The newest segment of a chain. Before the first, `sequence` is 0 and `hash` is empty.
@@ -75,7 +76,8 @@ impl Checked {
     }
 }
 
-/// The unsigned segment after `head`, and the new head. The records must be of one day in UTC.
+/// Builds the unsigned segment that follows `head`, and returns it with the new head. All records must be from the same
+/// UTC day.
 pub fn seal(
     member: &str,
     head: &Head,

@@ -1,4 +1,4 @@
-//! The fields of a write request that its idempotency key leaves out or sorts.
+//! Exposes the fields of a write request that are left out or sorted before it is hashed to recognize a retry.
 //!
 //! The build script implements the trait for each request that has `request_id` and `validate_only`.
 
@@ -29,7 +29,7 @@ pub trait CanonicalRequest: Message + Clone {
 
 include!(concat!(env!("OUT_DIR"), "/canonical.rs"));
 
-/// Its etag and labels are inside the tenant.
+/// Implemented by hand, because this request's etag and labels are inside its `tenant` field.
 impl CanonicalRequest for v1::UpdateTenantRequest {
     fn request_id(&self) -> &str {
         &self.request_id

@@ -9,8 +9,8 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// The initial size of a buffer, enough for a typical message. It grows for a larger one. `BytesMut` does not remember
-/// an initial capacity below 1 KiB, so with less, a stream's later messages would start from an empty buffer.
+/// The initial size of a buffer, enough for a typical message. It grows for a larger one. Do not go below 1 KiB:
+/// `BytesMut` would not remember the capacity, and a stream's later messages would start from an empty buffer.
 const USUAL_BYTES: usize = 1 << 10;
 /// How many bytes of a stream are buffered before they are sent. This is tonic's default.
 const GATHERED_BYTES_MAX: usize = 32 << 10;

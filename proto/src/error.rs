@@ -108,7 +108,7 @@ pub fn next_step(reason: Reason) -> Option<&'static str> {
     })
 }
 
-/// The field that a reason is about, where every call has the same name for it.
+/// The request field that an error with this reason refers to, if that field has the same name in every RPC.
 fn usual_field(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::RequestIdReused => "request_id",

@@ -1,6 +1,6 @@
 //! Omits the database servers' CA certificate from a resolution when the client already has it.
 //!
-//! It seldom varies, and is three quarters of a resolution's size.
+//! The certificate seldom changes, and makes up three quarters of a resolution's size.
 //!
 //! ```text
 //! client: known() ─► SHA-256 in the request ─► node: unless_known() ─► client: complete() restores the CA
@@ -51,8 +51,8 @@ impl ServerCaCache {
         }
     }
 
-    /// Restores an omitted CA, or remembers one that was sent. It restores from `named` and not from the cache, because
-    /// a concurrent call may have cached another CA meanwhile.
+    /// Restores an omitted CA, or remembers one that was sent. `named` is the CA whose hash the request carried. The CA
+    /// is restored from it and not from the cache, because a concurrent call may have cached another CA meanwhile.
     pub fn complete(&self, resolution: &mut v1::Resolution, named: &KnownCa) {
         match (resolution.server_ca_pem.is_empty(), &named.0) {
             (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
@@ -71,7 +71,8 @@ impl ServerCaCache {
     }
 }
 
-/// The providers' CAs that one stream or batch with `external_ca_once` has carried, by their SHA-256.
+/// The CAs of external providers that have arrived in one stream or batch, by their SHA-256. With `external_ca_once`,
+/// the node sends each CA only the first time, so the client must remember it.
 #[derive(Debug, Default)]
 pub struct ExternalCas(HashMap<Vec<u8>, String>);
 

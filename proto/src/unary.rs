@@ -91,7 +91,8 @@ pub(crate) fn decode_response<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(&bytes)?, extensions))
 }
 
-/// Reads from a slice, as most other code does, so that a message's decoder is compiled once.
+/// Decodes from `&[u8]` rather than `Bytes`. The decoder is generic over the buffer type and most other code passes a
+/// slice, so this way it is compiled only once for each message.
 fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Status> {
     M::decode(bytes).map_err(undecodable)
 }

@@ -1,7 +1,7 @@
 //! Loads the settings of the registry and of the agent.
 //!
-//! Later layers win: defaults, the TOML file, the environment, `--set key=value`. A key that names its unit (`every_ms`,
-//! `reserve_mb`) can also be written as `every = "90d"` or `reserve = "64MB"`; see `units`.
+//! Later layers win: defaults, the TOML file, the environment, `--set key=value`. A key that names its unit
+//! (`every_ms`, `reserve_mb`) can also be written as `every = "90d"` or `reserve = "64MB"`; see `units`.
 
 mod error;
 mod layer;

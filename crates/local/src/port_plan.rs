@@ -225,8 +225,8 @@ impl PortPlan {
         Ok(Some(plan))
     }
 
-    /// Allocates the missing web ports. The plan's other ports look free, because the fleet has not started yet, so they
-    /// are excluded explicitly.
+    /// Allocates the missing web ports. The plan's other ports look free, because the fleet has not started yet, so
+    /// they are excluded explicitly.
     fn draw_web_ports(&mut self) -> Result<()> {
         let planned = self.ports();
         let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;

@@ -35,7 +35,8 @@ const EXAMPLE_FILES: &[(&str, &str)] = embed![
     "ehr/versions.toml",
 ];
 
-/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns channels and folders.
+/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns channels and
+/// folders.
 pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     let dir = fleet_dir.join("builtin-schemas");
     if dir.exists() {

@@ -41,8 +41,8 @@ pub fn registry() -> Builder {
         [disk]
         reserve_mb = 8
         ballast_mb = 0
-        // A stopping node waits the whole drain timeout for its peers' streams, so keep the timeout short. Client calls in
-        // these tests finish well within it.
+        // A stopping node waits the whole drain timeout for its peers' streams, so keep the timeout short. Client calls
+        // in these tests finish well within it.
         [runtime]
         drain_ms = 1_000
     };

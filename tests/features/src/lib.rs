@@ -1,4 +1,5 @@
 //! An empty crate that turns on the features of the development build.
 //!
-//! Cargo chooses features by the packages that are selected, so `-p reeve-cli` alone would compile most dependencies
-//! again. `scripts/cargo.sh` also selects this crate. It has no tests, so none of its dependencies is built for it.
+//! Cargo enables dependency features based on the selected packages. `-p reeve-cli` alone would enable fewer features
+//! than a workspace build, and so recompile most dependencies. To prevent that, `scripts/cargo.sh` always selects this
+//! crate too. It has no tests, so selecting it builds nothing extra.

@@ -6,8 +6,9 @@
 //!                         └─► node/contract.js      likewise        ─► matching: one comparison for all
 //! python/live.py, node/live.js ─► program ─► watch_check: a service under load while the leader is killed
 //! ```
-//! The programs in `python` and `node` use nothing but the protos, as a client for another language would. The docs show
-//! `example.rs` and the Python modules. The packages in `clients/` have their own contract, in `tests/integration/packages`.
+//! The programs in `python` and `node` use nothing but the protos, as a client for another language would. The docs
+//! show `example.rs` and the Python modules. The packages in `clients/` have their own contract, in
+//! `tests/integration/packages`.
 
 mod cases;
 pub mod example;

@@ -24,7 +24,7 @@ pub fn root() -> PathBuf {
 }
 
 impl Toolchain {
-    /// Installs them if necessary.
+    /// Installs the Python and Node libraries if necessary, and generates the gRPC stubs.
     pub fn ready() -> Result<Toolchain> {
         let script = root().join("scripts/interop.sh");
         let kept = output(&mut Command::new(script))?;
@@ -45,8 +45,8 @@ impl Toolchain {
                 .env("PYTHONPATH", self.stubs.path())
                 .env("PYTHONDONTWRITEBYTECODE", "1")
                 .arg(folder.join(format!("python/{program}.py"))),
-            // Nodes and databases have IP addresses here. Node would warn on each connection that SNI does not allow
-            // them.
+            // Pass `--no-deprecation`. The registry and the databases have IP addresses here, and Node.js would warn on
+            // each connection that an IP address is not allowed as a TLS server name.
             Language::Node => command
                 .env("NODE_PATH", self.kept.join("node_modules"))
                 .env("REEVE_PROTO", root().join("proto"))

@@ -1,8 +1,10 @@
 //! Detects changes to the registry by its revision, audit log heads and state hash.
 //!
 //! A command that the state machine refuses is still a log entry: it advances the State's clock, and its request id is
-//! remembered. The hash leaves out only these two things. The leader and the running agent may make changes of their
-//! own, but each new revision must have an audit record.
+//! remembered. The hash leaves out these two things, so a refused command does not count as a change.
+//!
+//! The leader and the running agent may make changes of their own during a test. To tell those apart from changes that
+//! the test caused, each new revision must have an audit record, which names the actor.
 
 use std::collections::BTreeMap;
 

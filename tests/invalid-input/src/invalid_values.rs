@@ -114,7 +114,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                 _ => unreachable!("the outer arm matches only numbers"),
             };
             let is_small = matches!(leaf(base, path)?.kind(), prost_reflect::Kind::Uint32);
-            // The server waits for a revision that it has not reached.
+            // For a revision that it has not reached, the server waits until the deadline, so these cases are slow.
             let is_slow = otherwise == Expect::Reason(Reason::NotCaughtUp);
             for number in [0, 1, u64::from(u32::MAX), u64::MAX] {
                 if (is_small && number == u64::MAX) || (is_slow && number == u64::from(u32::MAX)) {

@@ -31,8 +31,10 @@ pub enum Outcome {
     TurnedAway(String),
 }
 
-/// Makes a call, and waits for its first response. The registry acknowledges a heartbeat before it validates it. So
-/// with `is_bad`, an agent's session skips successful acknowledgements and waits for the rejection.
+/// Makes a call, and waits for its first response.
+///
+/// `is_bad` means that a rejection is expected. An agent's session then skips successful acknowledgements and waits
+/// for the rejection, because the registry acknowledges a heartbeat before it validates it.
 pub async fn ask(
     channel: &Channel,
     method: &MethodDescriptor,

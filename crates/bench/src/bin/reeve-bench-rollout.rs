@@ -145,8 +145,8 @@ async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Times a rollout in which every tenant is up to date. It checks that the rollout starts no operation, which means that
-/// no agent connects to a database.
+/// Times a rollout in which every tenant is up to date. It checks that the rollout starts no operation, which means
+/// that no agent connects to a database.
 async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;

@@ -91,8 +91,8 @@ impl FaultProxy {
         FaultProxy::start(name, address, target, false)
     }
 
-    /// Like [`FaultProxy::open`], but it refuses connections while nothing listens at `target`. libpq tries a URL's next
-    /// host after a refusal, but not after a connection that is accepted and then closed.
+    /// Like [`FaultProxy::open`], but it refuses connections while nothing listens at `target`. libpq tries a URL's
+    /// next host after a refusal, but not after a connection that is accepted and then closed.
     pub fn open_while_target_listens(name: &str, port: u16, target: u16) -> Result<FaultProxy> {
         FaultProxy::start(name, (Ipv4Addr::LOCALHOST, port).into(), target, true)
     }

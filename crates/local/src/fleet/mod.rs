@@ -227,8 +227,8 @@ impl Fleet {
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        // Stop all instances now, in parallel. A primary with standbys loses its lease soon after its agent has stopped,
-        // and must finish a clean shutdown before then.
+        // Stop all instances now, in parallel. A primary with standbys loses its lease soon after its agent has
+        // stopped, and must finish a clean shutdown before then.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {

@@ -1,4 +1,5 @@
-//! Simulates a cloud provider's PostgreSQL server. It has its own CA, data that is not Reeve's, and an account for Reeve.
+//! Simulates a cloud provider's PostgreSQL server. It has its own CA, data that is not Reeve's, and an account for
+//! Reeve.
 
 mod certificate;
 mod forwarder;
@@ -307,7 +308,8 @@ fn rules(options: &Options) -> String {
     let allows_plain_text = options.plain_text || options.without_tls;
     let kind = if allows_plain_text { "host" } else { "hostssl" };
     let method = if options.trust { "trust" } else { "scram-sha-256" };
-    // `trust` is safe for the socket, because it is in the data folder, which only PostgreSQL's user and root can enter.
+    // `trust` is safe for the socket, because it is in the data folder, which only PostgreSQL's user and root can
+    // enter.
     format!(
         "local all {SUPERUSER} trust\nlocal replication {SUPERUSER} trust\n{kind} all all {HOST}/32 {method}\n"
     )

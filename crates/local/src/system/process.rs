@@ -81,8 +81,8 @@ impl Process {
         state.poll_exit();
         ensure!(state.child.is_none(), "{} is already running", self.name);
         // A separate session also gives each process a fair share of the CPU. Linux's autogroups divide the CPU equally
-        // among sessions, and every PostgreSQL process has its own. In one shared session, all nodes and agents together
-        // would get only as much as one backend, and would fail to renew their leases.
+        // among sessions, and every PostgreSQL process has its own. In one shared session, all nodes and agents
+        // together would get only as much as one backend, and would fail to renew their leases.
         let mut setsid = Command::new(SETSID);
         setsid.arg(&self.program);
         ensure!(self.program.is_file(), "{} is missing", self.program.display());
@@ -219,8 +219,8 @@ impl Process {
         &self.log
     }
 
-    /// The last lines of its log. If a panic message comes before those lines, it is shown first, because a backtrace or
-    /// a verbose log would push it out of view.
+    /// The last lines of its log. If a panic message comes before those lines, it is shown first, because a backtrace
+    /// or a verbose log would push it out of view.
     pub(crate) fn tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

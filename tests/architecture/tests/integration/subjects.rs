@@ -1,4 +1,5 @@
-//! Each folder in `crates/domain/src` is one subject, such as `backup`, and uses only the subjects that `MAY_USE` lists.
+//! Each folder in `crates/domain/src` is one subject, such as `backup`, and uses only the subjects that `MAY_USE`
+//! lists.
 
 use crate::workspace::{crate_sources, paths_from_root, top_module};
 

@@ -111,7 +111,8 @@ pub fn top_module(file: &str) -> &str {
     file.split(['/', '.']).next().unwrap()
 }
 
-/// The paths in a file below `src` that reach the crate's root by `crate::` or by enough `super::`, without that prefix.
+/// The paths in a file below `src` that reach the crate's root by `crate::` or by enough `super::`, without that
+/// prefix.
 pub fn paths_from_root(file: &str, text: &str) -> BTreeSet<String> {
     let depth = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').count();
     // A module of unit tests is one level deeper than its file.

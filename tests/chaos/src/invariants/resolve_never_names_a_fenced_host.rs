@@ -1,5 +1,5 @@
-//! No resolve returns a host that is fenced at the response's revision. A linearizable resolve never returns a host that
-//! is fenced for the whole duration of the call.
+//! No resolve returns a host that is fenced at the response's revision. A linearizable resolve never returns a host
+//! that is fenced for the whole duration of the call.
 
 use anyhow::{Result, ensure};
 

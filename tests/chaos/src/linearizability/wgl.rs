@@ -129,8 +129,8 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let node = &self.nodes[at];
             if node.is_answer {
-                // The search has reached the response of an operation that is not placed. No later call may precede that
-                // operation, so backtrack.
+                // The search has reached the response of an operation that is not placed. No later call may precede
+                // that operation, so backtrack.
                 if order.len() > longest.len() {
                     longest = order.iter().map(|(call, _)| self.nodes[*call].op).collect();
                 }

@@ -77,8 +77,9 @@ impl Bank {
         Ok(Bank { record, _services: services, fixed: JoinSet::new() })
     }
 
-    /// Replaces the direct writers, which ignore the registry, with one for each login. They keep reconnecting to the same
-    /// server. If that server accepts a write after the tenant has moved away, `check` reports the transfer as lost.
+    /// Replaces the direct writers, which ignore the registry, with one for each login. They keep reconnecting to the
+    /// same server. If that server accepts a write after the tenant has moved away, `check` reports the transfer as
+    /// lost.
     pub async fn write_directly(&mut self, logins: Vec<PgConnectOptions>) {
         self.fixed.shutdown().await;
         for login in logins {

@@ -134,7 +134,8 @@ pub fn domain(slug: &str) -> String {
     format!("{slug}.example")
 }
 
-/// Writes and reads in one tenant's database until `is_over` is set, and counts the rounds in `served`. Any error is fatal.
+/// Writes and reads in one tenant's database until `is_over` is set, and counts the rounds in `served`. Any error is
+/// fatal.
 pub async fn serve(
     service: &reeve_client::Fleet,
     slug: &str,

@@ -75,8 +75,9 @@ impl WriteSampler {
         });
     }
 
-    /// Makes the sampler's commits wait for standbys, like any other client's. Use this when a whole host is frozen. After
-    /// the thaw, the old primary runs for a moment before its guard stops it, and would accept a commit that does not wait.
+    /// Makes the sampler's commits wait for standbys, like any other client's. Use this when a whole host is frozen.
+    /// After the thaw, the old primary runs for a moment before its guard stops it, and would accept a commit that does
+    /// not wait.
     pub fn use_synchronous_commits(&self) {
         self.shared.is_synchronous.store(true, Ordering::SeqCst);
     }

@@ -125,7 +125,8 @@ async fn break_things(fleet: &Fleet, load: &Load) -> Result<()> {
     progress(load).await
 }
 
-/// Starts an onboarding and kills the agent at this step. The step may finish before it is observed.
+/// Starts an onboarding and kills the agent at this step. Retries with a new tenant if the step finishes before the
+/// test sees it.
 async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
     const TRIES_MAX: usize = 5;
     let agent = fleet.agent("vn-1")?;
@@ -153,7 +154,7 @@ async fn progress(load: &Load) -> Result<()> {
     .await
 }
 
-/// Fences a group while every node is resolved at every read level.
+/// Fences a group while clients resolve tenants on every node, at every read level.
 async fn fence(
     fleet: &Fleet,
     recorder: &Recorder,

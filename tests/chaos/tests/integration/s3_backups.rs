@@ -161,7 +161,7 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
 
 /// Creates many tenants with large labels, without real databases.
 async fn fill(fleet: &Fleet) -> Result<()> {
-    // A group without heartbeats takes no tenants.
+    // Keep the fake agent running, because no tenant is placed on a group that sends no heartbeats.
     let _agent = fake_agent::region(fleet, "vn", 1).await?;
     let orders = (0..MANY).map(|number| {
         let slug = format!("t-{number}");

@@ -157,7 +157,7 @@ async fn old_program_is_also_stopped_by_a_snapshots_version() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// From the oldest cluster version to this program's, with a node that catches up from a snapshot at each.
+/// A node catches up from a snapshot twice: at the oldest cluster version, and after the upgrade to this program's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<()> {
     let current = reeve_domain::Versions::KNOWN.max;
@@ -181,7 +181,7 @@ async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<
     fleet.shutdown().await
 }
 
-/// The index of audit records is buffered in memory, and written in pages.
+/// The index of audit records is buffered in memory and written in pages, so a kill loses its newest entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     let fleet = registry().start().await?;

@@ -83,7 +83,7 @@ fn define(container: &mut Container, name: &str, service: &Value, stack: &Contai
 fn up(stack: &mut Containers<'_>) -> Result<()> {
     stack.start("s3-keys")?;
     stack.wait_success("s3-keys")?;
-    // Its health check needs the real image's wget.
+    // Skip the health check of `s3`, because it needs wget from the real image.
     stack.defined.get_mut("s3").unwrap().probe.clear();
     stack.start("s3")?;
     wait("the bucket", || {

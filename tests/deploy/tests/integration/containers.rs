@@ -32,7 +32,8 @@ fn the_guide_works_through_a_killed_primary_and_a_full_restart() -> Result<()> {
         check_secrets(stack)?;
 
         let primary = wait_replicated(stack)?;
-        // Crash a standby's agent, because a primary may lose its lease on a loaded machine.
+        // Crash a standby's agent rather than the primary's. On a loaded machine, the primary could lose its lease
+        // before its agent is back.
         crash_agent(stack, MEMBERS.iter().find(|name| **name != primary).unwrap())?;
 
         let primary = wait_replicated(stack)?;

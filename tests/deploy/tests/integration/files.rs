@@ -47,7 +47,7 @@ fn the_units_are_valid_and_hardened() -> Result<()> {
         fs::write(dir.path().join(unit), shipped.replace("=/usr/bin/", &format!("={}", programs.display())))?;
     }
     for unit in units.iter().map(|unit| dir.path().join(unit)) {
-        // `systemd-analyze verify` succeeds even if it reports an unknown setting.
+        // Check stderr too, because `systemd-analyze verify` succeeds even if it reports an unknown setting.
         let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
         let warnings = String::from_utf8_lossy(&verified.stderr);
         ensure!(verified.status.success() && !warnings.contains("reeve"), "{warnings}");

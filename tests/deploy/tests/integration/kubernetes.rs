@@ -48,7 +48,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
         pods.create_tenant()?;
         let cluster_id = pods.reeve("cluster status")?["cluster_id"].clone();
 
-        // The pod that created the cluster must join it, and not create another.
+        // After losing its volume, the pod that created the cluster must join that cluster, and not create a new one.
         replace_with_empty_volume(&mut pods, "reeve-registry-0")?;
         wait("node 1 to be replaced", || {
             let status = pods.reeve("cluster status")?;
@@ -124,7 +124,7 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         known.push((text(&variable["name"]), known.iter().fold(value.to_owned(), expand)));
     }
     pod.env.extend(known.iter().map(|(key, value)| format!("{key}={value}")));
-    // There is no memory limit for the agent to size PostgreSQL by.
+    // Set PostgreSQL's memory explicitly. The agent normally derives it from the pod's limit, but the sandbox has none.
     pod.env.push("REEVE_AGENT_POSTGRES__MEMORY=256MB".to_owned());
     // Other programs share this disk, so allow little free space.
     pod.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());

@@ -32,7 +32,8 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
         stack.reeve("backup policy cho-ray --every 10s --daily 0")?;
         wait_firing(stack, &["RegistryNodeDown", "BackupOverdue"], true)?;
         stack.reeve("backup policy cho-ray --reset")?;
-        // The remaining standby cannot prove that it has every commit.
+        // Kill the primary and one standby. The remaining standby cannot prove that it has every commit, so it is not
+        // promoted and the group stays without a primary.
         let primary = wait_replicated(stack)?;
         let lost = [*MEMBERS.iter().find(|name| **name != primary).unwrap(), &primary];
         lost.iter().rev().for_each(|name| stack.kill(name));

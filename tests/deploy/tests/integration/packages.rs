@@ -40,7 +40,8 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         let boot = |number: usize| boot(network, number, &cgroup.0);
         let mut hosts = (1..=3).map(boot).collect::<Result<Vec<_>>>()?;
         for host in &hosts {
-            // apt configures PostgreSQL between these two steps, and would then create a cluster on port 5432.
+            // Unpack and configure in separate steps, as apt does. Between them apt configures PostgreSQL, which
+            // creates a cluster on port 5432 unless the `NO_CLUSTER` file is already in place.
             host.sh("dpkg --unpack /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb")?;
             host.sh(&format!("grep -x 'create_main_cluster = false' {NO_CLUSTER}"))?;
             host.sh("dpkg --configure reeve reeve-registry reeve-agent")?;
@@ -64,7 +65,8 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         };
         ensure!(reeve("tenant get cho-ray")?["state"] == "active");
 
-        // The unit's restrictions also apply to pg_dump, pgBackRest and the scratch server.
+        // Check that backups and restores work under the systemd unit's restrictions, which also apply to pg_dump,
+        // pgBackRest and the scratch server.
         healthy()?;
         hosts[0].sh("chown postgres: /mnt/backups")?;
         reeve("backup store add /mnt/backups --region vn")?;
@@ -178,7 +180,7 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
     host.sh(script).map(drop)
 }
 
-/// Runs the guide's first block of `reeve` commands. `ssh` enters a host, on which the user is root already.
+/// Runs the guide's first block of `reeve` commands. The test's stand-in for `ssh` enters a host's sandbox as root.
 fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
     let guide = fs::read_to_string(repo("docs/guides/install.md"))?;
     let block = guide.split("```sh\n").find(|block| block.starts_with("reeve cluster init"));

@@ -109,8 +109,8 @@ fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working()
         let mut client = Client(
             service("bench connect before.example --rounds 1000000000").stderr(Stdio::null()).spawn()?,
         );
-        // The benchmark client renews only in memory. This process renews the files, which the last command uses to
-        // connect.
+        // The benchmark client renews its certificate only in memory. This second process renews the certificate files,
+        // which the test's last command needs in order to connect.
         let _renewer = Client(service("service-file watched.conf --watch").stderr(Stdio::null()).spawn()?);
         // Wait for three renewals. By then the CA that signed the clients' first certificates has expired.
         let mut seen = vec![site.current_json("ca status")?["issuing"]["sha256"].clone()];
@@ -133,7 +133,8 @@ fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working()
         ensure!(seen[3] != first);
         site.create_tenant("after")
     };
-    // A person's certificate is renewed at most once an hour, but these CAs expire sooner.
+    // Run `ca sync` in a loop. The CLI renews a person's certificate at most once an hour on its own, but this test's
+    // CAs expire sooner.
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -180,7 +181,7 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
 
     // A scan changes a tenant's etag, which could fail the load's next change, so use a separate tenant.
     site.create_tenant("idle")?;
-    // The signal of `systemctl restart`. It leaves PostgreSQL running.
+    // Stop the agent with SIGUSR1, as `systemctl restart` does. This signal leaves PostgreSQL running.
     let data_dir = site.dir.join("db/postgres");
     let before = postmaster(&data_dir)?;
     agent.end(Signal::USR1)?;

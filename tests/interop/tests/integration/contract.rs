@@ -66,8 +66,8 @@ async fn run_with(
     Program::start(command)?.leave().await
 }
 
-/// The shipped config enables health checks for a named service. Python obeys them, and calls no node that does not
-/// know that service. Node makes no health checks.
+/// The shipped service config enables gRPC health checks for a named service. Python's gRPC library makes these checks,
+/// and does not call a registry node that does not know that service. The Node.js library makes none.
 pub(super) async fn only_python_asks_for_health(
     world: &TestFleet,
     tools: &Toolchain,

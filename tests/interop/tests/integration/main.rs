@@ -38,7 +38,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     for language in LANGUAGES {
         node_failures::lives(&world, &tools, language).await.with_context(|| format!("{language:?}"))?;
     }
-    // Run these last, because their services exit without releasing their credentials.
+    // Run these last. Their services exit without releasing their credentials, which would block a later rotation.
     for language in LANGUAGES {
         node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
             .await
@@ -47,7 +47,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     world.fleet.shutdown().await
 }
 
-/// What is shipped for every gRPC client.
+/// The path of the gRPC service config that Reeve ships for clients in every language.
 fn service_config() -> PathBuf {
     root().join("deploy/clients/service-config.json")
 }

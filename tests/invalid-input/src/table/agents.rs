@@ -44,7 +44,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
-        // The registry refuses any value from this agent, whose group is not external.
+        // No cases: this agent's group is not external, so the registry refuses any value here.
         (path("facts.external.*"), ANY),
     ]
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// The sample has no proof, so no provider is ever called.
+/// A setting of a key provider. The sample has no `proof`, so the call is refused before any provider is contacted.
 const SETTING: FieldKind =
     FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 1024 && !text.contains(char::is_control)));
 

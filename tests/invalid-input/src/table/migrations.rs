@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::*;
 
-/// The state machine looks up the version only after it has found the tenant and the channel.
+/// Any line of text passes here. The state machine looks up the version only after it has found the tenant and the
+/// channel, and the samples fail before that.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
 const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
@@ -149,7 +150,7 @@ fn waves() -> Fields {
         // A count cannot be combined with the sample's `canary_tenants`.
         ("canary_count", FieldKind::Number(|_| false)),
         ("waves", FieldKind::Many(64)),
-        // A text with `=` in it names a label.
+        // A wave with `=` in it is a label selector, so such a text is valid.
         ("waves[]", FieldKind::Text(|text| text.contains('='))),
         ("per_instance", FieldKind::Number(|count| count <= 64)),
         ("max_failures", EMPTY_OR_NOT),
@@ -160,7 +161,7 @@ fn waves() -> Fields {
 pub(super) fn locks() -> Fields {
     vec![
         ("locks", FieldKind::Part(None)),
-        // Every generated duration is under a millisecond, negative or too long.
+        // No generated duration is valid here: each is under a millisecond, negative or too long.
         ("locks.lock_timeout", FieldKind::Length(|_, _| false)),
         ("locks.retry_for", FieldKind::Length(is_bound)),
     ]

@@ -2,9 +2,9 @@
 //!
 //! This crate puts invalid values into the samples. The registry's tests of dry runs and roles send them too.
 //!
-//! A sample must not change the fleet. The sample of a write either sets `validateOnly`, or fails the last possible
-//! check, for example with a stale etag or an unknown region. The registry must reject an invalid value before that
-//! check.
+//! A sample must not change the fleet. So the sample of a write either sets `validateOnly`, or is built to fail as late
+//! as possible, for example on a stale etag or an unknown region. An invalid value must be rejected earlier than that,
+//! so it produces a different error than the sample does.
 
 pub mod agents;
 mod backups;
@@ -148,7 +148,7 @@ type Fields = Vec<(&'static str, FieldKind)>;
 /// A text field in which none of the generated texts is valid.
 const NEVER: FieldKind = FieldKind::Text(|_| false);
 const EMPTY_OR_NOT: FieldKind = FieldKind::Text(str::is_empty);
-/// Valid ids are not sent, because earlier cases have used them.
+/// Only invalid request ids are sent. A valid one would be refused as reused, because an earlier case has sent it.
 const REQUEST_ID: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 64)));
 const REASON: FieldKind = FieldKind::Text(|text| is_line(text, 500));
 const NOTE: FieldKind = FieldKind::Text(|text| is_line(text, 200));

@@ -74,7 +74,8 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // Segments are signed, and the registry's own tests send forged ones.
+            // No cases: segments are signed, so changing one field only breaks the signature. The registry's own tests
+            // cover forged segments.
             fields: vec![
                 ("segments.*", ANY),
                 ("newest_segments.*", ANY),
@@ -92,7 +93,8 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             fields: all([
                 vec![
                     ("tenant", EMPTY_OR_NOT),
-                    // A legal name that no principal has is refused with another reason.
+                    // Send only invalid names, because a valid name that no principal has is refused with another
+                    // reason.
                     ("person", FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 500))),
                     ("action", FieldKind::Text(|text| text.len() <= 500)),
                     ("text", FieldKind::Text(|text| text.len() <= 500)),
@@ -305,7 +307,8 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
             ends: BaselineOutcome::Refused(Reason::RegionUnknown),
             fields: vec![
-                // The registry does not remember this id, because a retry could not return the secret again.
+                // The registry ignores this id. It does not store the token's secret, so it could not answer a retry
+                // with the same token.
                 ("request_id", FieldKind::Unread),
                 ("validate_only", ANY),
                 ("role", FieldKind::Enum(false)),

@@ -119,7 +119,8 @@ fn migration(place: &str, named: &str) -> Fields {
     };
     let required = Box::leak(format!("{named}.file").into_boxed_str());
     let name = match place {
-        // The baseline names the version, so another valid name is refused too.
+        // Send only invalid names. The sample's baseline refers to this version by name, so a different valid name
+        // would be refused too.
         "versions[]" => FieldKind::OnlyBad(&FieldKind::Text(is_name)),
         _ => FieldKind::Text(is_name),
     };

@@ -33,7 +33,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("import.*", ANY),
                     ("zone", EMPTY_OR_NOT),
                     ("require_encryption", ANY),
-                    // "ABC" looks like a language code, and only the agent knows the valid three-letter codes.
+                    // "ABC" passes the registry's check because it looks like a language code. Only the agent knows
+                    // which three-letter codes exist.
                     ("locale", FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text)))),
                     ("display_name", FieldKind::Text(|text| is_line(text, 200))),
                     ("region_policy", FieldKind::Part(Some("region_policy.home"))),
@@ -43,7 +44,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("class", FieldKind::Enum(true)),
                     ("claims", FieldKind::Many(63)),
                     ("claims[].kind", FieldKind::Enum(false)),
-                    // The registry converts to lower case, and IDNA drops a zero-width space.
+                    // These two texts are valid domains: the registry converts to lower case, and IDNA drops a
+                    // zero-width space.
                     ("claims[].key", FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b")),
                     ("schema", FieldKind::Part(Some("schema.channel"))),
                     ("schema.channel", NEVER),
@@ -427,7 +429,7 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("limits", limits("limits")),
                 ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
                 ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
-                // Always sent: without `instead_of`, the call would set the limits.
+                // No case leaves this field out, because without `instead_of` the call would really set the limits.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),
                 ("instead_of.per_region", ANY),

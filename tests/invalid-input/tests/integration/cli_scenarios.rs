@@ -111,7 +111,7 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
     let other = tenants.get_tenant(other).await?.into_inner().tenant;
     let other = SuspendTenantRequest { etag: other.context("no tenant")?.etag, ..Default::default() };
     let claim = Claim { kind: Kind::Slug.into(), key: "cho-ray".to_owned() };
-    // The CLI's own claim completes the batch.
+    // The claim that the CLI sends brings the total to `BATCH`.
     let many = BatchResolveRequest { claims: vec![claim; BATCH - 1], ..Default::default() };
     let more = |call, into, fields| ExtraFields { call, into, fields };
     let suspend = ["tenant", "suspend", "cho-ray"];

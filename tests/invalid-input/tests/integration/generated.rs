@@ -102,7 +102,7 @@ impl RpcRunner<'_> {
         const WHAT: &str = "with an unknown field";
         let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
         let more = [&bytes[..], &field].concat();
-        // These changes have no dry run.
+        // The calls listed here count as writes too, but `is_change` misses them because they have no `validate_only`.
         let call = self.spec.call;
         if !self.is_change()
             && call != "UsageService/CancelSession"
@@ -130,7 +130,8 @@ impl RpcRunner<'_> {
                 Some(held) => format!("{name}[{held}].{UNKNOWN_FIELD}"),
                 None => format!("{name}.{UNKNOWN_FIELD}"),
             };
-            // With an update mask, the client sends back a resource that it may have read from a newer node.
+            // A request with an update mask may have unknown fields in its resource, because the client sends back a
+            // resource that it may have read from a newer node.
             let expect = match is_masked {
                 true => Expect::Legal,
                 false => Expect::Unknown(path),
@@ -177,7 +178,7 @@ impl RpcRunner<'_> {
         self.row("longer than a request may be", long, request(), false).await?;
         let text = self.method.input().fields().find(|field| field.kind() == Wire::String);
         if let Some(field) = text {
-            // An overlong way to write '/'.
+            // These bytes are an overlong encoding of '/', which is invalid UTF-8.
             let odd = [bytes, text_field(field.number(), &[0xc0, 0xaf])].concat();
             self.row(&format!("{}: not UTF-8", field.name()), odd, request(), false).await?;
         }
@@ -200,7 +201,8 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// Checks that the cases since the last check changed nothing. A check takes several times as long as a case.
+    /// Checks that the cases since the last check changed nothing. This runs after a batch of cases rather than after
+    /// each, because it takes several times as long as a case.
     async fn check_unchanged(&mut self, rows: &str) -> Result<()> {
         let changes = self.watch.changes().await?.into_iter();
         let faults = changes.map(|change| format!("{} {rows}\n    {change}", self.spec.call));

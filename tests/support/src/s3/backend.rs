@@ -79,7 +79,7 @@ impl S3 for Backend {
     }
 
     async fn head_object(&self, req: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
-        // s3s-fs fails on a prefix, which is a directory to it.
+        // Report a prefix as missing, as S3 does. s3s-fs stores it as a directory, and would fail on it.
         if self.0.root.join(&req.input.bucket).join(&req.input.key).is_dir() {
             return Err(s3s::s3_error!(NoSuchKey));
         }

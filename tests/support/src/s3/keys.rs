@@ -19,7 +19,7 @@ pub(crate) fn write(dir: &Path) -> Result<()> {
     let ca_key = KeyPair::generate()?;
     let mut ca = CertificateParams::new(Vec::<String>::new())?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // OpenSSL treats a certificate with the same name as its issuer as self-signed.
+    // Give the CA its own name, because OpenSSL treats a certificate with the same name as its issuer as self-signed.
     ca.distinguished_name.push(DnType::CommonName, "test CA");
     let ca_cert = ca.self_signed(&ca_key)?;
     let key = KeyPair::generate()?;

@@ -215,8 +215,8 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     Ok(waited.unwrap_or_default())
 }
 
-/// Measures two resolve rates in alternating slices: over the first `counts[0]` tenants, and over the first `counts[1]`.
-/// Each slice continues with the tenant at which the previous slice of the same measurement stopped.
+/// Measures two resolve rates in alternating slices: over the first `counts[0]` tenants, and over the first
+/// `counts[1]`. Each slice continues with the tenant at which the previous slice of the same measurement stopped.
 async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
     let claim = |number| v1::Claim { kind: claim::Kind::Domain.into(), key: domain(number) };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
@@ -330,8 +330,9 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
-    // The leader purges the entries that the follower lacks only after a snapshot that includes them. With many tenants,
-    // a snapshot takes longer than the writes. So wait until no snapshot has finished for twice the usual duration.
+    // The leader purges the entries that the follower lacks only after a snapshot that includes them. With many
+    // tenants, a snapshot takes longer than the writes. So wait until no snapshot has finished for twice the usual
+    // duration.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
     until_precisely("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
@@ -407,8 +408,8 @@ async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     registry::restart_each(fleet).await
 }
 
-/// Like `restart_all`, but also waits until each node has opened its archive and scrubbed its files. At the default rate
-/// the scrub would run for minutes and disturb the measurement, so this start uses the highest rate.
+/// Like `restart_all`, but also waits until each node has opened its archive and scrubbed its files. At the default
+/// rate the scrub would run for minutes and disturb the measurement, so this start uses the highest rate.
 async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;

@@ -371,8 +371,8 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
 async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()> {
     let fleet = registry().start().await?;
     let slow = fleet.leader().await?;
-    // Besides slowing the flushes, make the node recreate its ballast file, and block that `fallocate` for longer than the
-    // test runs.
+    // Besides slowing the flushes, make the node recreate its ballast file, and block that `fallocate` for longer than
+    // the test runs.
     let flushes = ["-e", "inject=fdatasync:delay_enter=4000000"];
     let slow_fallocate = ["-e", "inject=fallocate:delay_enter=90000000"];
     let fault = [flushes, slow_fallocate].concat();

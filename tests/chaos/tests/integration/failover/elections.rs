@@ -67,7 +67,8 @@ async fn losing_primary_and_a_standby_blocks_until_the_standby_returns_or_an_ope
 /// Loses the primary and its first standby, and checks that the other is not promoted.
 async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     let standby = primary.standbys[0].name();
-    // Cut the primary off first. Otherwise the lost standby might be removed from the quorum before the primary is lost.
+    // Cut the primary off first. Otherwise the lost standby might be removed from the quorum before the primary is
+    // lost.
     group.fleet.cut_from_registry(primary.name());
     group.fleet.lose_host(standby)?;
     group.fleet.lose_host(primary.name())?;

@@ -22,7 +22,8 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
     overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
     held_replay_blocks_no_failover(&group).await.context("replay held up")?;
     hung_postmaster_is_replaced(&group).await.context("postmaster hung")?;
-    // Stop the sampler. Its commits wait for no standby, so it could write on the standby that is promoted by hand below.
+    // Stop the sampler. Its commits wait for no standby, so it could write on the standby that is promoted by hand
+    // below.
     group.sampler.stop().await;
     promoted_standby_is_cloned(&group).await.context("promoted by hand")?;
     group.finish().await

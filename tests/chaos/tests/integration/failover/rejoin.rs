@@ -58,8 +58,8 @@ async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline(
     let standby = standby.context("no other standby")?;
     group.fleet.lose_host(standby.name())?;
 
-    // A new timeline's first segment starts with WAL from the old timeline. Zero the segment from the middle of that part
-    // on, as if the standby had crashed while receiving it.
+    // A new timeline's first segment starts with WAL from the old timeline. Zero the segment from the middle of that
+    // part on, as if the standby had crashed while receiving it.
     let wal = standby.postgres().data_dir().join("pg_wal");
     let history = std::fs::read_to_string(wal.join("00000002.history"))?;
     let begins = history.split(['/', '\t']).nth(2).context("no position")?;

@@ -122,7 +122,8 @@ async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
-/// Checks that the handover had this cause and lost nothing. `recover` checks that every member has every acknowledged row.
+/// Checks that the handover had this cause and lost nothing. `recover` checks that every member has every acknowledged
+/// row.
 async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Cause) -> Result<()> {
     group.recover().await?;
     let status = group.fleet.replication(GROUP).await?;

@@ -12,7 +12,8 @@ use sqlx::postgres::PgConnectOptions;
 use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
-/// The paths in a member's folder that each round damages. Files that can substitute for each other are in separate rounds.
+/// The paths in a member's folder that each round damages. Files that can substitute for each other are in separate
+/// rounds.
 const ROUNDS: [&[&str]; 8] = [
     &["agent/replication.json"],
     &["agent/doors/doors.json"],

@@ -147,8 +147,8 @@ async fn is_refused(
     .await
 }
 
-/// Returns a port that relays one connection to `target`, with `from` as the source address. sqlx cannot choose a source
-/// address itself.
+/// Returns a port that relays one connection to `target`, with `from` as the source address. sqlx cannot choose a
+/// source address itself.
 async fn relay_once(from: Ipv4Addr, target: u16) -> Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();

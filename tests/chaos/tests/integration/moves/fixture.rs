@@ -15,7 +15,8 @@ use tempfile::TempDir;
 
 const CHANNEL: &str = "bank";
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The writers query their pools directly. The manual asks such a service for a timeout that outlasts the pause.
+/// How long a writer waits for a connection. The writers query their pools directly, so this must be longer than the
+/// move's write pause, as the manual advises for such a service.
 const POOL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The reasons with which a move may be rolled back, after a fault that can lose its slot or its copy.
 const MAY_END_A_MOVE: [&str; 3] = ["MOVE_GAP", "SWITCH_FAILED", "CANCELLED"];
@@ -230,7 +231,7 @@ impl MovingTenant {
             to: self.target.to_owned(),
             ..Default::default()
         };
-        // The registry may not know yet that the target is back from the last fault.
+        // Retry, because the registry may not know yet that the target is back from the last fault.
         until("the move to be accepted", TIMEOUT, async || {
             let response = self.fleet.api().backups().move_tenant(request.clone()).await?;
             Ok(response.into_inner().operation)

@@ -37,7 +37,7 @@ const MOMENTS: [&str; 20] = [
     "drop_roles forward after",
     "drop_side_database forward before",
 ];
-/// The failpoints at which the source is closed to the tenant.
+/// The failpoints inside the write pause, when the source no longer accepts the tenant's connections.
 const IN_THE_PAUSE: [&str; 5] = [
     "follow_changes forward closed",
     "follow_changes forward after",

@@ -4,8 +4,8 @@
 //! at that moment and the victim gets SIGKILL. Each operation must end done or undone. A completed one is applied once,
 //! and an undone or deleted tenant leaves nothing behind.
 //!
-//! The registry's own last step runs together with the agent's last report. To cover it, the victim is also killed
-//! right after the operation ends.
+//! An operation's last step runs in the registry, when the agent's last report is applied, so the agent has no
+//! failpoint for it. To cover that step, the victim is also killed right after the operation ends.
 
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::grpc::reason;
@@ -28,7 +28,7 @@ fn is_saved_periodically(file: &str) -> bool {
 }
 
 impl PausableFleet {
-    /// The files that name a tenant, and that an operation's steps write.
+    /// The files that mention a tenant, except those that are saved on a timer rather than by an operation's steps.
     fn written_by_steps(&self, tenant: &str) -> Result<Vec<String>> {
         let mut files = self.naming(tenant)?;
         files.retain(|file| !is_saved_periodically(file));
@@ -168,7 +168,8 @@ async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     for case in others {
         held.roll_back(&case).await.with_context(|| case.name())?;
     }
-    // Cancel while the agent is inside the step. Once it is journaled, the rollback could not be paused.
+    // Cancel while the agent is paused inside the step. Skip "journaled", because from there the rollback could start
+    // before the test has set its failpoint.
     let turns = Case::forth(Kind::Onboard)
         .into_iter()
         .filter(|at| at.victim == Victim::Agent && at.moment != "journaled");
@@ -281,8 +282,8 @@ impl PausableFleet {
         self.is_gone(&ended).await
     }
 
-    /// Waits for the operation to end. If the victim was killed before the last step, it is killed again right after
-    /// the end, and the result must not change.
+    /// Waits for the operation to end. If the case's failpoint is "before" the last step, this kills the victim again
+    /// right after the end, and checks that the result does not change.
     async fn ended_for_good(&self, id: &str, case: &Case, kind: Kind) -> Result<Operation> {
         if !case.is_last_of(kind) || case.moment != "before" {
             return self.ended(id).await;

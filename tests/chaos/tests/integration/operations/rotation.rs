@@ -142,7 +142,7 @@ async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
     answer.into_inner().operation.context("no operation")
 }
 
-/// Fetches the credential, which the service holds from then on.
+/// Fetches the credential. The registry then counts the service as holding it.
 async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
@@ -224,7 +224,8 @@ async fn services_follow_each_rotation_without_a_failed_transaction() -> Result<
         let ended = held.ended(&rotate(&held, false).await?.id).await?;
         ensure!(ended.state() == State::Done, "{ended:?}");
         let drained = ended.steps.iter().find(|s| s.name == "drain_clients").context("no drain")?;
-        // The clients acknowledged it; the grace period did not expire.
+        // The rotation must have ended because the clients acknowledged the new credential, not because the grace
+        // period expired.
         ensure!(
             drained.proof == [format!("clients: none holds a credential older than v{round}")],
             "{:?}",
@@ -326,7 +327,7 @@ async fn leaked_credential_is_rotated_without_waiting_for_clients_despite_a_kill
     held.fleet.shutdown().await
 }
 
-/// Rotates the credential with this case's kill. If it has leaked, the service never acknowledges releasing it.
+/// Rotates the credential with this case's kill. If `leaked` is set, the service keeps holding the old credential.
 async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool) -> Result<()> {
     let former = match leaked {
         true => read(looking).await?,

@@ -64,7 +64,7 @@ async fn hear(
     let mut received = Vec::new();
     while received.last().is_none_or(|last| *last < upto) {
         let message = match stream.message().await {
-            // A new stream begins with a linearizable read, which times out on an overloaded node.
+            // Reopen the stream. It begins with a linearizable read, which can time out on an overloaded node.
             Err(status) if received.is_empty() && status.code() == Code::Unavailable => {
                 stream = open(channel.clone(), after).await?;
                 continue;

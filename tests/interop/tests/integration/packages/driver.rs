@@ -128,7 +128,8 @@ impl Driver {
         Ok(reply)
     }
 
-    /// The status and reason for a suspended tenant. The Rust client was released with 503 for it.
+    /// The expected status and reason for a suspended tenant. The Rust client differs from the others: it was released
+    /// with 503, and keeps that for compatibility.
     pub(super) fn suspended(&self) -> (u16, &'static str) {
         match self.backend {
             Backend::Rust(_) => (503, "TENANT_NOT_SERVING"),
@@ -174,7 +175,7 @@ impl DriverProgram {
     }
 }
 
-/// A driver presents this JWT, if the test has put one in its folder.
+/// The file with the JWT that a driver presents when it enrolls, if the test has put one in the driver's folder.
 pub(super) fn oidc_token_file(identity: &Path) -> Option<PathBuf> {
     Some(identity.join("jwt")).filter(|file| file.exists())
 }

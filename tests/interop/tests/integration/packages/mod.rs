@@ -83,7 +83,8 @@ async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> 
     let (fleet, address) = (&mut world.fleet, provider.address());
     fleet.add_external_agent("us-1", "us", "us-1", &address).await?;
     fleet.add_external_agent("us-2", "us", "us-1", &address).await?;
-    // Two tenants share the provider's CA, which a watch sends only once.
+    // Put two tenants on the external server. They share the provider's CA, which a watch sends only once, so the
+    // clients must reuse it for the second tenant.
     let mut contract = Contract::start(world, &["us", "vn", "us"]).await?;
     for tenant in [&contract.tenants[0], &contract.tenants[2]] {
         contract.writes_reach_port(tenant, address.port).await?;
@@ -125,7 +126,8 @@ impl Contract {
                 fields: [("beds".to_owned(), prost_types::Value { kind: Some(beds) })].into(),
             });
             operations.push((slug, tenants::create(api, order).await?));
-            // Limit the concurrency, or the first onboarding could take as long as the last.
+            // Limit how many onboardings run at once. Otherwise they would all finish near the end, and the wait for
+            // the first could time out.
             if let Some(earlier) = number.checked_sub(ONBOARDING_AT_ONCE) {
                 done(&world, Some(operations[earlier].1.clone())).await?;
             }
@@ -192,7 +194,8 @@ impl Contract {
         self.finish_without_failures(load).await
     }
 
-    /// The grace period is longer than the test waits, so a rotation ends only if every client acknowledges it.
+    /// Rotates the credentials of a busy and an idle tenant. The grace period is longer than the test waits, so a
+    /// rotation ends only if every client acknowledges it.
     async fn rotation(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;
@@ -219,7 +222,7 @@ impl Contract {
         done(&self.world, response.into_inner().operation).await.map(drop)
     }
 
-    /// No write fails, and changes still reach the clients afterwards.
+    /// Kills the registry's leader. No write may fail, and changes must still reach the clients afterwards.
     async fn killed_leader(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(10).await?;
@@ -302,7 +305,7 @@ impl Contract {
         self.finish_without_failures(load).await
     }
 
-    /// Reads go to the standby while there is one. Then the primary's host is lost.
+    /// Checks that reads go to the standby, then takes down the primary's host and checks that the clients follow.
     async fn failover(&mut self) -> Result<()> {
         // Add the standby only now, because it slows down onboarding.
         self.world.fleet.add_member("vn-1", "vn").await?;
@@ -331,7 +334,8 @@ impl Contract {
         self.drivers.iter().map(read).collect()
     }
 
-    /// Waits until the first certificates have expired. Each folder then holds a valid one, which the Rust client can read.
+    /// Waits until the first certificates have expired. Each folder then holds a valid one, which the Rust client can
+    /// read.
     async fn renewal(&self, first_expiry: &[SystemTime]) -> Result<()> {
         let last = *first_expiry.iter().max().context("no drivers")?;
         tokio::time::sleep(last.duration_since(SystemTime::now()).unwrap_or_default()).await;
@@ -340,7 +344,8 @@ impl Contract {
         Ok(())
     }
 
-    /// Restarting the nodes also makes every client present its renewed certificate.
+    /// Kills all registry nodes and restarts them. The clients then reconnect, which also tests their renewed
+    /// certificates.
     async fn outage(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(20).await?;
@@ -371,7 +376,8 @@ impl Contract {
         Ok(())
     }
 
-    /// Each database holds its own committed writes and no other tenant's, and closed clients hold no password.
+    /// Checks that each database holds its own committed writes and no other tenant's, and that closing the clients
+    /// releases their credentials.
     async fn finish(self) -> Result<()> {
         for driver in &self.drivers {
             driver.close().await?;

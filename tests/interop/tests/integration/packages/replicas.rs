@@ -100,7 +100,8 @@ async fn only_the_named_workload_enrolls(fleet: &Fleet, issuer: &Issuer, token: 
     Ok(())
 }
 
-/// Starts a rotation of the root, which waits for the old token. The new one has two pins.
+/// Starts a rotation of the root CA, and checks that it waits for the old token to be revoked. Returns a new token,
+/// which pins both the old and the new root.
 async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken) -> Result<JoinToken> {
     let start = v1::RotateCaRequest {
         request_id: request_id(),
@@ -120,7 +121,8 @@ async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken)
     };
     fleet.api().identities().revoke_enrollment_token(revoke).await?;
     is_refused(fleet, old, issuer.sign(json!({}))?, "token").await?;
-    // With the pins swapped, only the second one matches, as it will after the root has changed.
+    // Swap the token's two pins, so that only the second matches the current root. Clients must handle that case once
+    // the root has changed.
     let text = new.to_string();
     let parts: Vec<&str> = text.rsplitn(3, '_').collect();
     Ok(format!("{}_{}_{}", parts[2], parts[0], parts[1]).parse()?)

@@ -19,7 +19,8 @@ pub(super) async fn start(nodes: &[String], folder: &Path, token: &JoinToken) ->
     std::fs::write(folder.join("client.key"), key.key_pem.as_bytes())?;
     std::fs::write(folder.join("client.crt"), identity.chain_pem)?;
     std::fs::write(folder.join("root.crt"), identity.root_pem)?;
-    // Every pool fits: a caller that waits on an evicted pool would have to ask again.
+    // Allow enough pools that none is evicted. A request that waits on an evicted pool fails, and this driver does not
+    // retry.
     let limits = Limits {
         pools_max: 128,
         connections_max: 256,

@@ -46,7 +46,7 @@ impl Progress {
         note.clone_into(&mut self.0.lock().reported.note);
     }
 
-    /// Sets what a move shows. It does not extend the deadline.
+    /// Sets the progress details of a move. It does not extend the deadline.
     pub fn set_move(&self, progress: MoveProgress) {
         let mut state = self.0.lock();
         state.reported.move_progress = Some(progress);

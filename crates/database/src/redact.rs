@@ -24,10 +24,12 @@ const NAMES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
     UNION SELECT pubname FROM pg_catalog.pg_publication UNION SELECT evtname FROM pg_catalog.pg_event_trigger \
     UNION SELECT collname FROM pg_catalog.pg_collation WHERE oid >= 16384 OR collname IN ('C', 'POSIX') \
     UNION SELECT session_user UNION SELECT current_user UNION SELECT pg_catalog.current_database()";
-/// A tenant's role may not be able to read these.
+/// The names of roles, databases, tablespaces and settings. Query them as the admin account, because a tenant's role
+/// may be unable to read them all.
 pub const SHARED_NAMES: &str = "SELECT rolname::text FROM pg_roles UNION SELECT datname FROM pg_database \
     UNION SELECT spcname FROM pg_tablespace UNION SELECT unnest(string_to_array(name, '.')) FROM pg_settings";
-/// The SQLSTATE class of data exceptions. They quote a value, which may equal a word of the SQL.
+/// The SQLSTATE class of data exceptions. Their messages quote a value, so the SQL's words are not allowed in them: a
+/// word that happened to equal the value would reveal it.
 const DATA_EXCEPTION: &str = "22";
 
 /// The names of the objects in the session's database. It prepares no statement, which `DISCARD ALL` would invalidate.

@@ -29,8 +29,8 @@ pub fn quick_verifier(password: &str) -> String {
     )
 }
 
-/// Whether PostgreSQL treats this text as a verifier rather than a password. `ALTER ROLE` runs the verifier's
-/// iterations.
+/// Whether PostgreSQL treats this text as a verifier rather than a password. The iteration count is limited too,
+/// because `ALTER ROLE` computes that many iterations.
 pub fn is_verifier(text: &str) -> bool {
     let bytes = |part: &str| STANDARD.decode(part).map_or(0, |decoded| decoded.len());
     let parts: Vec<&str> = text.split('$').collect();

@@ -16,7 +16,7 @@ use crate::{provision, roles};
 /// The code of the error for a server that another group of the cluster uses.
 pub const CLAIMED: &str = "CLAIMED";
 
-/// The comment on the mark `$1`, and whether the account has that role's privileges.
+/// The comment on the cluster's marker role `$1`, and whether the account has that role's privileges.
 const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), ''), pg_has_role(oid, 'USAGE') \
     FROM pg_roles WHERE rolname = $1";
 const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
@@ -25,7 +25,7 @@ const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
 const TENANTS: &str = "SELECT datname::text FROM pg_database WHERE oid IN {our_databases} \
     UNION SELECT rolname::text FROM pg_roles WHERE oid IN {our_roles}";
 
-/// Creates the cluster's control roles and its canary. Safe to repeat, and needs no lock.
+/// Creates the cluster's control roles and its canary database. Safe to repeat, and needs no lock.
 pub async fn claim(server: &Server) -> Result<(), Error> {
     let (sharing, server) = (server.require_sharing()?, &server.observer());
     if !is_claimed(server, sharing).await? {
@@ -105,8 +105,8 @@ fn comment_start(sharing: &Sharing) -> String {
     format!("reeve cluster {}, group ", sharing.cluster_id)
 }
 
-/// Checks that the account can set a password. A provider may restrict that, or require plain-text passwords, and every
-/// tenant would then fail.
+/// Checks that the account can set a password from a SCRAM verifier. A provider may forbid that, and every tenant's
+/// creation would then fail.
 async fn try_password(server: &Server) -> Result<(), Error> {
     let trial = format!(
         "CREATE ROLE ctl_trial_{:08x} PASSWORD {}",

@@ -74,7 +74,8 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    // `pg_roles` does not show a password change. The server's count of role updates does, but not for which role.
+    // An account that cannot read `pg_authid` does not see a password change in `pg_roles`. Use the server's count of
+    // role updates instead, although it does not show which role changed.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",

@@ -1,4 +1,4 @@
-//! What work on a tenant's database needs to know of the tenant.
+//! The facts about a tenant that are needed to work on its database.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,8 @@ impl Slot {
     }
 }
 
-/// The id of the shadow database and its roles. The caller holds the shadow's lock during the step.
+/// The tenant id of the shadow database and its roles. The shadow is a scratch database, built from a channel's files.
+/// The caller must hold the shadow's lock while using it.
 pub fn shadow_id() -> TenantId {
     TenantId::from_random(0)
 }

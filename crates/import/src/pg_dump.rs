@@ -17,7 +17,7 @@ impl PgDump {
     /// replication slot has exported.
     pub(crate) fn start(url: &str, snapshot: Option<&str>, tables: &[(&str, &str)]) -> io::Result<PgDump> {
         let mut command = Command::new("pg_dump");
-        // The tenant's server may be of a later major version, which reserves more words.
+        // Quote all names, because the tenant's server may be of a later major version that reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
             // The server converts the streamed changes to UTF-8, so let it convert these rows too.

@@ -20,8 +20,8 @@ use crate::target::Target;
 pub const SUPERUSER: &str = "ctl_agent";
 const POLL: Duration = Duration::from_millis(100);
 
-/// Only the folder's owner can reach the socket. With hot standby off, recovery does not need the original server's
-/// limits.
+/// The settings for the replay. Only the folder's owner can reach the socket. Hot standby is off, so that limits such
+/// as `max_connections` need not be as high as on the original server.
 const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissions = 0700\nhot_standby = off\n\
     archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
     lc_messages = 'C'\ntimezone = 'UTC'\n";
@@ -41,7 +41,8 @@ pub(crate) struct Replayed {
 }
 
 impl Target {
-    /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
+    /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the
+    /// backup.
     pub(crate) async fn replay(
         &self,
         bin_dir: &Path,
@@ -74,7 +75,7 @@ impl Target {
             databases,
         };
         // An unlogged sequence created during replay is unreadable until crash recovery resets it from its init fork.
-        // The checkpoint flushes that fork.
+        // So flush that fork with a checkpoint, then crash the server and start it again.
         sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;
         connection.close().await.map_err(failed)?;
         stop(server, Signal::QUIT).await?;

@@ -67,7 +67,8 @@ impl Target {
 
         let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
         let files = self.pgbackrest(&list).await?;
-        // If the last history file is lost, a base backup of its timeline can still be restored.
+        // If the newest timeline's history file is lost, do not name an older timeline as the target. A base backup of
+        // the newest timeline can then still be restored.
         let written = info.newest_segment().map_or(0, |segment| segment.timeline);
         let timeline = newest_timeline(&files).filter(|timeline| *timeline >= written);
 
@@ -94,7 +95,7 @@ impl Target {
             if let Some(lsn) = check.replay_to() {
                 report(Step::RestoringAgain);
                 for name in ["data", "tablespaces"] {
-                    // If the removal fails, pgBackRest refuses the folder.
+                    // Ignore a failure here. pgBackRest reports it, by refusing a folder that is not empty.
                     let _ = fs::remove_dir_all(self.folder.join(name));
                 }
                 self.pgbackrest(&restore).await?;

@@ -72,7 +72,8 @@ impl ConnInfo {
         Ok(ConnInfo { parameters: pairs.collect(), is_url: false })
     }
 
-    /// Takes only a URL that libpq reads in the same way. Use it if the URL is also passed to a program such as `pg_dump`.
+    /// Takes only a URL that libpq reads in the same way. Use it if the URL is also passed to a program such as
+    /// `pg_dump`.
     pub fn parse_libpq_url(text: &str) -> Result<ConnInfo, Error> {
         parse_url(text, Syntax::Libpq)
     }

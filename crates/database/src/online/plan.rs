@@ -21,7 +21,8 @@ const MS_PER_COPIED_RELATION: u64 = 10;
 const BYTES_PER_MS: u64 = 10_000;
 
 const MAJOR: &str = "SELECT current_setting('server_version_num')::integer / 10000";
-/// A move needs a second slot and sender while it compares. The sentences are in the order in which to act on them.
+/// The reasons why the source cannot be moved online, in the order in which to fix them. Two free slots and WAL senders
+/// are needed, because the comparison uses a second of each.
 const OBSTACLES: &str = "SELECT what FROM pg_roles, LATERAL (VALUES
         (pg_is_in_recovery(), 'the source is a standby; use its primary'),
         (current_setting('wal_level') <> 'logical', 'the source does not run with wal_level = logical; ' || $1),
@@ -46,7 +47,7 @@ const NOTES: &str = "SELECT what FROM (VALUES
         (EXISTS (SELECT FROM pg_prepared_xacts), 'the copy begins only after the prepared transactions have ended')
     ) AS checks (applies, what) WHERE applies";
 
-/// The plan has obstacles if the source cannot be followed.
+/// Plans a move. The plan lists obstacles if the source's changes cannot be followed.
 pub async fn inspect(source: &Source) -> Result<MovePlan, Error> {
     let mut session = source.admin().await?;
     let major: i32 = sqlx::query_scalar(MAJOR).fetch_one(&mut session).await?;
@@ -107,7 +108,8 @@ fn describe_identities(candidates: &[Candidate], plan: &mut MovePlan) {
 }
 
 async fn estimate(session: &mut PgConnection, tables: &Tables, plan: &mut MovePlan) -> Result<(), Error> {
-    // Skip tables with a condition: it excludes the rows that came with the extension, which are nearly all of them.
+    // Skip extension tables that have a dump condition. The condition excludes the rows that came with the extension,
+    // so little of such a table is copied.
     let configuration = tables.extension_tables.iter().filter(|one| one.condition.is_empty());
     let copied: Vec<_> = tables.unlogged.iter().chain(&tables.views).chain(configuration).collect();
     let oids: Vec<i64> = copied.iter().map(|table| table.oid).collect();

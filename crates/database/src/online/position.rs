@@ -1,7 +1,8 @@
-//! The state that a copy stores about itself: its position in the source's WAL, which applier may write, and whether it
-//! is complete. It is updated in the same transaction as the rows.
+//! The state that a move stores in its copy: the position in the source's WAL, which applier may write, and whether the
+//! copy is complete. The state is updated in the same transaction as the rows.
 //!
-//! The copy's login owns these tables and could replace them with views, so only its own sessions may read them.
+//! Never read this state as the admin account. The move's temporary login owns the table, and tenant code runs as that
+//! login. Such code could replace the table with a view, whose functions would then run with the admin's privileges.
 
 use reeve_proto::v1::ReplicaIdentity;
 use sqlx::PgConnection;
@@ -22,13 +23,13 @@ const CREATE: &str = "CREATE SCHEMA IF NOT EXISTS _reeve_move; \
 /// A copy's committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// It has every transaction whose commit record ends at or before this position in the source's WAL.
+    /// The copy has every transaction whose commit record ends at or before this position in the source's WAL.
     pub lsn: u64,
     /// The source is closed, and the copy has all of its data.
     pub is_complete: bool,
 }
 
-/// Creates the tables, unless they exist.
+/// Creates the position table with `start_lsn`, unless a position is already stored.
 pub async fn install(session: &mut PgConnection, start_lsn: u64) -> Result<(), Error> {
     let script = format!(
         "{CREATE}; INSERT INTO {SCHEMA}.position (lsn) SELECT {} WHERE NOT EXISTS (TABLE {SCHEMA}.position)",
@@ -37,7 +38,7 @@ pub async fn install(session: &mut PgConnection, start_lsn: u64) -> Result<(), E
     run(session, script).await
 }
 
-/// Does not wait for the applier.
+/// Reads the committed state, without waiting for the applier's open transaction.
 pub async fn read(session: &mut PgConnection) -> Result<State, Error> {
     let query = "SELECT lsn, is_complete FROM _reeve_move.position";
     let row: Option<(i64, bool)> = sqlx::query_as(query).fetch_optional(session).await?;
@@ -45,7 +46,7 @@ pub async fn read(session: &mut PgConnection) -> Result<State, Error> {
     Ok(State { lsn: lsn.cast_unsigned(), is_complete })
 }
 
-/// The right to write the copy, which one applier has at a time.
+/// A fencing token: the right to write to the copy, which only one applier has at a time.
 #[derive(Debug)]
 pub(super) struct Token(String);
 
@@ -101,7 +102,8 @@ impl Token {
     }
 }
 
-/// Takes the right to write from every applier. Returns the replica identities to put back if the copy is complete.
+/// If the copy is complete, invalidates every token and returns the replica identities to restore. Otherwise returns
+/// `None`.
 pub(super) async fn close(session: &mut PgConnection) -> Result<Option<Vec<ReplicaIdentity>>, Error> {
     let update = "UPDATE _reeve_move.position SET token = '' WHERE is_complete RETURNING identities";
     let fields: Option<Vec<String>> = sqlx::query_scalar(update).fetch_optional(session).await?;

@@ -26,8 +26,8 @@ use crate::server::Server;
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
 const VERSION: u32 = 1;
-/// The lock timeout, which bounds how long other sessions queue after a request for an exclusive lock, and the pause
-/// before the next request.
+/// How long a request for an exclusive lock waits. It is short because other sessions queue behind the request.
+/// `LOCK_PAUSE` passes before the next request.
 const LOCK_TIMEOUT: &str = "100ms";
 const LOCK_PAUSE: Duration = Duration::from_secs(1);
 /// Longer than the default `deadlock_timeout`, after which PostgreSQL cancels an autovacuum that is in the way.
@@ -40,20 +40,23 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// Takes a session-level advisory lock, and so waits for any statement of an abandoned attempt. The keys spell "reev"
 /// and "move".
 const EXCLUDE_OTHERS: &str = "SET lock_timeout = '10s'; SELECT pg_advisory_lock(1919247734, 1836021349)";
-/// The moves' publications. A tenant can create a publication too, so `$1` is the role that owns Reeve's, or NULL on a
-/// foreign server.
+/// The moves' publications. A tenant could create a publication with such a name too, so the owner must be `$1`. On a
+/// server that Reeve does not manage, `$1` is NULL and any owner counts.
 const PUBLICATIONS: &str = "SELECT pubname::text, obj_description(oid, 'pg_publication') FROM pg_publication \
     WHERE starts_with(pubname, 'reeve_move_') AND coalesce(pg_get_userbyid(pubowner) = $1, true) ORDER BY 1";
-/// `pg_shdepend` is shared, so no tenant's database has to be opened. Change streams' publications count too.
+/// The databases with publications of moves or change streams. `pg_shdepend` is a shared catalog, so no tenant's
+/// database has to be opened.
 const DATABASES: &str = "SELECT d.datname::text, array_agg(s.objid::bigint ORDER BY s.objid) \
     FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
     WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = to_regrole({owner}) AND d.datallowconn GROUP BY 1";
-/// The system identifier and the timeline. Aurora has no WAL files.
+/// The system identifier and the timeline, which change if the source is replaced or fails over. The timeline is left
+/// out on Aurora, which has no WAL files.
 const HISTORY: &str = "SELECT concat_ws(' ', system_identifier, CASE WHEN pg_is_in_recovery() THEN 'standby' \
     WHEN to_regproc('aurora_version') IS NULL THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END) \
     FROM pg_control_system()";
 const PUBLISHES_GENERATED: &str = "SELECT current_setting('server_version_num')::integer >= 180000";
-/// The tables among `$1` that have `FULL`: their names, and whether they still have their index `$2`.
+/// The tables among `$1` that still have `REPLICA IDENTITY FULL`: the OID, the name, and whether the table still has
+/// its former identity index, which is named in `$2`.
 const STILL_FULL: &str = "SELECT c.oid::bigint, format('%I.%I', n.nspname, c.relname), EXISTS ( \
         SELECT FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid WHERE i.indrelid = c.oid AND x.relname = index) \
     FROM unnest($1::bigint[], $2::text[]) AS former (id, index) JOIN pg_class c ON c.oid = id::oid \
@@ -101,7 +104,7 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
         None => create_empty(source, &mut session).await?,
     };
     while record.baseline.is_none() {
-        // In one snapshot, so that the fingerprint covers no table that is not published.
+        // Check the tables and take the fingerprint in one snapshot, so that a table created in between is not missed.
         execute(&mut session, "BEGIN ISOLATION LEVEL REPEATABLE READ".to_owned()).await?;
         let missing = unpublished(&mut session, name).await?;
         if missing.is_empty() {
@@ -159,8 +162,8 @@ pub async fn remove(source: &Source) -> Result<(), Error> {
     remove_in(source, &mut source.admin().await?).await
 }
 
-/// Like [`remove`], but keeps the slot, and uses an open admin session because a closed source admits no new one. Until
-/// that session ends, no other session can change a move's publication.
+/// Like [`remove`], but keeps the slot. It takes an open admin session, because a closed source admits no new one. That
+/// session keeps an advisory lock until it ends, which blocks other changes to a move's publication.
 pub async fn remove_in(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let name = source.checked_name()?;
     execute(session, EXCLUDE_OTHERS.to_owned()).await?;
@@ -221,7 +224,8 @@ async fn unpublished(session: &mut PgConnection, name: &str) -> Result<Vec<Candi
     Ok(candidates)
 }
 
-/// Publishes one table per transaction, so that it cannot take part in a deadlock.
+/// Adds the tables to the publication. Each gets its own transaction, so that this session cannot be part of a
+/// deadlock.
 async fn publish(
     session: &mut PgConnection,
     name: &str,
@@ -297,8 +301,9 @@ async fn put_back(session: &mut PgConnection, identities: &[Former]) -> Result<(
     }
 }
 
-/// Removes a table from a polling stream's publication, to which it may have been added while it had `FULL`. The stream
-/// would notice the lost identity only at its next poll, and the table's updates would fail until then.
+/// Removes a table from the publication of a polling change stream. The stream may have added the table while the move
+/// had given it `REPLICA IDENTITY FULL`. Without that identity, the table's updates would fail until the stream's next
+/// poll.
 async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) -> Result<(), Error> {
     let publication = polling::PUBLICATION;
     let is_listed = sqlx::query_scalar(IS_LISTED).bind(oid).bind(publication);
@@ -318,8 +323,8 @@ async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> R
     if run_unless_locked(session, attempt.clone()).await? {
         return Ok(true);
     }
-    // Waiting for this lock cancels autovacuum, and blocks no reads or writes. It is released before the retry, because
-    // upgrading a lock can deadlock.
+    // The blocker may be autovacuum. PostgreSQL cancels it if we wait long enough for this weaker lock, which blocks no
+    // reads or writes. Release that lock before retrying, because upgrading a lock can deadlock.
     let cancel_vacuum =
         format!("{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT", begin(VACUUM_TIMEOUT));
     Ok(run_unless_locked(session, cancel_vacuum).await? && run_unless_locked(session, attempt).await?)

@@ -47,7 +47,8 @@ const ON_SERVER: &str = "SELECT slot_name::text, database::text, pg_is_in_recove
 
 /// A new slot, with a snapshot of the database at the slot's start.
 pub struct Start {
-    /// `snapshot_id` is valid while this is idle. A temporary slot ends with it.
+    /// The connection that created the slot. `snapshot_id` is valid only until its next command. A temporary slot is
+    /// dropped when it closes.
     pub connection: Connection,
     pub lsn: u64,
     pub snapshot_id: String,
@@ -92,8 +93,8 @@ pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> 
 /// Locks the tables in the snapshot. Returns false if a lock is unavailable, or if a table was truncated or rewritten
 /// since the snapshot and so looks empty in it.
 ///
-/// Materialized views are not locked against `REFRESH`, since those that differ are copied during the pause. It never
-/// waits for a lock: that could cause a deadlock, in which PostgreSQL may cancel the tenant's statement.
+/// It never waits for a lock, because that could cause a deadlock, in which PostgreSQL may cancel the tenant's
+/// statement. Materialized views are not locked: any that are refreshed meanwhile are copied again at the switch.
 async fn lock_in_snapshot(
     session: &mut PgConnection,
     snapshot_id: &str,
@@ -157,7 +158,7 @@ pub async fn remove(source: &Source) -> Result<(), Error> {
 pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     let rows: Vec<(String, String, bool, i64, i64)> =
         sqlx::query_as(server.fill(ON_SERVER)).fetch_all(server).await?;
-    // The agent cannot see the disk of a shared server.
+    // The agent cannot watch a shared server's free disk space, so it applies a fixed limit if the server has none.
     let otherwise = server.is_shared().then_some(SHARED_WAL_BYTES_MAX.unsigned_abs());
     let slot = |(name, database, is_on_standby, retained, limit): (String, String, bool, i64, i64)| Slot {
         name,

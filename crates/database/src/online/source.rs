@@ -1,4 +1,5 @@
-//! The database that is copied, and the three kinds of session that a move opens there.
+//! The source database of a move or an import, and the three kinds of session that are opened there: admin, reader and
+//! replication.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -17,7 +18,8 @@ pub const PREFIX: &str = "reeve_move_";
 /// The `application_name` of the sessions on a foreign server.
 pub const APPLICATION_NAME: &str = "reeve-import";
 
-/// A foreign server must notice within minutes that the client is gone, because a temporary slot lasts until then.
+/// Settings for a server that Reeve does not manage. The keepalives make it notice a lost client within minutes. Until
+/// it does, it keeps the client's temporary slot.
 const FOREIGN_SETTINGS: [(&str, &str); 4] = [
     ("tcp_keepalives_idle", "60"),
     ("tcp_keepalives_interval", "10"),
@@ -117,8 +119,8 @@ impl Source {
     }
 }
 
-/// Settings that are applied after the login, because PostgreSQL refuses a login that names a setting of a later
-/// version.
+/// The settings for a session on a foreign server. They are applied after connecting, because the server's version is
+/// unknown, and PostgreSQL refuses a connection whose options name an unknown setting.
 fn foreign_settings(extra: (&'static str, &str)) -> SessionSettings {
     // Not every operating system supports this one.
     let settings = SessionSettings::unprivileged(u32::MAX).without("client_connection_check_interval");

@@ -15,8 +15,8 @@ use crate::error::Error;
 pub(super) const NO_LIMIT: u64 = u64::MAX;
 
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
-/// The maximum size of the changes that are buffered in case the target restarts. Only a single larger transaction
-/// exceeds it.
+/// The maximum size of the changes that are kept in memory, to be applied again if the target's session is lost. Only a
+/// single transaction that is larger can exceed it.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 
 /// One replication connection, which outlives the target's sessions.
@@ -30,13 +30,13 @@ pub(super) struct Stream {
     is_in_transaction: bool,
     /// The first message of a transaction beyond the limit.
     held_back: Option<Bytes>,
-    /// The messages since `stored`, each prefixed by its length. `None` if there were too many.
+    /// The messages since `stored`, each prefixed by its length. `None` if they exceeded [`KEPT_BYTES_MAX`].
     unstored: Option<BytesMut>,
-    /// The source describes each table only once.
+    /// The last `Relation` message of each table. A new applier needs them, and the source does not repeat them.
     relations: BTreeMap<u32, Bytes>,
     is_connected: bool,
     flushed_at: Instant,
-    /// The number of changed rows up to `stored`. The next field counts those that earlier appliers wrote.
+    /// The number of changed rows up to `stored`.
     rows_stored: u64,
     rows_of_earlier_appliers: u64,
 }
@@ -98,7 +98,8 @@ impl Stream {
         self.rows_of_earlier_appliers + self.applier.rows()
     }
 
-    /// For the remainder, after [`Stream::apply`] has reached a limit.
+    /// The applier, for copying what logical decoding does not carry. Call it only after [`Stream::apply`] has returned
+    /// true.
     pub(super) fn applier(&mut self) -> &mut Applier {
         &mut self.applier
     }
@@ -115,7 +116,7 @@ impl Stream {
                 Some(Received::Keepalive(lsn)) => self.reached = self.reached.max(lsn),
                 Some(Received::TooLarge(_)) => return Err(row_too_large()),
                 None => {
-                    // The source sends nothing for WAL that has no published change.
+                    // The source sends nothing for WAL without published changes, so ask it for its position.
                     let asks = !self.is_in_transaction && !has_asked;
                     has_asked |= asks;
                     if Instant::now() >= until || !self.read(until, asks).await? {

@@ -1,4 +1,4 @@
-//! The switch: holds the clients, closes the source, and completes the copy.
+//! The switch at the end of a move: asks the clients to pause (the hold), closes the source, and completes the copy.
 //!
 //! ```text
 //! hold ─► wait for open transactions ─► close ─► check the schema ─► apply to the end ─► remainder ─► complete
@@ -24,8 +24,8 @@ use crate::error::Error;
 const NOTICE: Duration = Duration::from_millis(100);
 /// How long clients that ignore the hold are waited for, once the earlier transactions have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
-/// The initial and the maximum threshold. An attempt begins when a catch-up round takes no longer than the threshold,
-/// which each slower round raises.
+/// An attempt begins once a catch-up round takes no longer than a threshold. These are its initial and its maximum
+/// value. Each round that is too slow raises the threshold.
 const SMALL_LAG: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// The initial and the maximum stall timeout. An attempt that makes no progress for that long is cancelled, and the
 /// next one gets twice as long.
@@ -43,9 +43,11 @@ const OWN_PIDS: &str = "SELECT pg_backend_pid() \
 
 /// What a move and an import do differently around the switch.
 ///
-/// One attempt calls `hold(true)` and then `close`. An attempt that is called off, or fails, then calls `reopen`
-/// if it has called `close`, and `hold(false)`. A future may be dropped when the pause has lasted too long, so `reopen`
-/// must also undo a `close` that was cut short. A caller that drops [`super::follow::run`] reopens the source itself.
+/// An attempt calls `hold(true)` and then `close`. If it is called off or fails, it calls `reopen` (only if it has
+/// called `close`), and then `hold(false)`.
+///
+/// `close` may be cancelled when the pause has lasted too long, so `reopen` must also undo a partial `close`. A caller
+/// that cancels [`super::follow::run`] must reopen the source itself.
 pub trait Switch: Send {
     /// Called twice a second, from the start. It must return at once, because no changes are applied meanwhile.
     fn permission(&mut self) -> impl Future<Output = Result<Permission, Error>> + Send;
@@ -54,15 +56,16 @@ pub trait Switch: Send {
     /// is called off. If there are no clients to ask, it returns `is_on`.
     fn hold(&mut self, is_on: bool) -> impl Future<Output = Result<bool, Error>> + Send;
 
-    /// Makes the source refuse new sessions, ends all others that could write, and verifies that. The sessions
-    /// `own_pids` are the follower's, with its WAL sender; they must stay open, and it opens no others while closed.
+    /// Makes the source refuse new sessions, ends all sessions that could write, and verifies the result. The sessions
+    /// `own_pids` must stay open. They are the move's own, including its WAL sender. The move opens no further session
+    /// while the source is closed.
     fn close(&mut self, own_pids: &[i32]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Undoes `close`. Safe to repeat.
     fn reopen(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// An SQL condition on `pg_stat_activity` that selects the sessions whose transactions the switch waits for. The
-    /// follower further limits it to client sessions in the source's database, other than its own.
+    /// caller further limits it to client sessions in the source's database, and excludes the move's own.
     fn tenant_sessions(&self) -> String;
 
     /// Called twice a second, and when the phase changes.
@@ -130,7 +133,8 @@ impl Attempts {
         }
     }
 
-    /// Makes attempts until the copy is complete, and returns a line of proof. `None`: the sessions cannot be used again.
+    /// Makes attempts until the copy is complete, and returns a line for the report. Returns `None` if an attempt was
+    /// interrupted during a statement, so that the sessions cannot be used again.
     pub(super) async fn run<S: Switch>(
         &mut self,
         monitor: &mut Monitor<'_, '_, S>,
@@ -244,7 +248,7 @@ impl Attempts {
             Some(false) => return Ok(Ending::CalledOff),
             None => return Ok(Ending::CutShort(began.elapsed())),
         }
-        // One commit is left, which is quicker than calling the attempt off.
+        // No `max_pause` from here on: only one commit is left, which is quicker than calling the attempt off.
         attempt.now_waits_for("the target's last commit");
         let applier = attempt.stream.applier();
         let completing = async {
@@ -362,7 +366,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         self.monitor.reporter.progress.keep_alive();
     }
 
-    /// The hold ends after the source is open again, so that no client finds it closed.
+    /// Reopens the source and then ends the hold, in that order, so that no client finds the source closed.
     async fn call_off(&mut self) -> Result<(), Error> {
         let switch = &mut *self.monitor.reporter.switch;
         let until = Instant::now() + REOPEN_MAX;
@@ -378,7 +382,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         if let Err(error) = switch.hold(false).await {
             warn!(%error, "the hold could not be ended, and expires instead");
         }
-        // Following must not go on while the source is closed.
+        // Make the error permanent: a retry would continue the move while the tenant stays locked out.
         reopened.map_err(|error| error.of("the source is still closed").for_good())
     }
 }

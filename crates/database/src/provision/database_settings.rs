@@ -1,7 +1,7 @@
 //! Gives a tenant's database the settings that the registry has for it, and large objects if its channel allows them.
 //!
-//! The comment on the tenant's `_ddl` role lists what was set, one setting on each line. The isolation check accepts
-//! exactly those in the tenant's databases, and the repair sets them again. No tenant can comment on a role.
+//! The comment on the tenant's `_ddl` role lists the applied settings, one per line. A tenant cannot change that
+//! comment. The isolation check accepts exactly the listed settings, and its repair restores them.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
@@ -12,14 +12,15 @@ use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
-/// A large object belongs to the login that created it, and logins alternate. With this setting on, every role that may
-/// connect to the database can use all of them, and so can the dump role.
+/// The setting that turns off privilege checks on large objects. A large object belongs to the login that created it,
+/// but a tenant's two logins alternate at each password rotation. With this setting, both of them and the dump role can
+/// use every large object.
 const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 /// The functions that create a large object.
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
 const INVALID_VALUE: &str = "22023";
 
-/// For the tenant's own database or a side database. Sessions that are open keep their earlier settings.
+/// Applies the settings to the tenant's own database or to a side database. Open sessions keep their earlier settings.
 pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Result<(), Error> {
     let mut settings = tenant.database_settings.clone();
     if tenant.large_objects {

@@ -1,6 +1,7 @@
-//! Removes other tenants' grants and policies that name a tenant's roles and would block dropping them.
+//! Removes the grants and policies in other databases that name a deleted tenant's roles, so that the roles can be
+//! dropped.
 //!
-//! Revoking them drops no object: the roles own nothing outside their own database, which is gone.
+//! This drops no object, because the roles own nothing outside their own database, which has already been dropped.
 
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
@@ -18,9 +19,9 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
     Ok(naming.bind(roles).fetch_all(server).await?)
 }
 
-/// Keeps a database's tenant from changing privileges until the transaction ends. It also ends every session there that
-/// has written, since PostgreSQL does not show which of them changed privileges. Use it only after such a change has
-/// made an attempt fail.
+/// Keeps a database's tenant from changing privileges until the transaction ends. It also ends every session in that
+/// database whose open transaction has written, because PostgreSQL does not show which of them changed privileges. That
+/// is disruptive, so use it only after a concurrent privilege change has made an attempt fail.
 const LOCK_PRIVILEGES: [&str; 2] = [
     "LOCK TABLE pg_default_acl, pg_class, pg_attribute, pg_proc, pg_namespace, pg_type, pg_policy, \
      pg_largeobject_metadata IN SHARE ROW EXCLUSIVE MODE",
@@ -28,7 +29,8 @@ const LOCK_PRIVILEGES: [&str; 2] = [
      WHERE datname = current_database() AND usename <> {account} AND backend_xid IS NOT NULL",
 ];
 
-/// [`LOCK_PRIVILEGES`], if the account can lock catalogs and every database is Reeve's. Otherwise the next attempt may fail in the same way.
+/// [`LOCK_PRIVILEGES`], if the account can lock catalogs and the server is not shared. Otherwise no statements, so the
+/// next attempt may fail in the same way.
 pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
     match server.capabilities().has(Capability::WriteCatalogs) && !server.is_shared() {
         true => LOCK_PRIVILEGES.map(|sql| server.fill(sql).0).into(),
@@ -43,7 +45,8 @@ pub fn revocations(server: &Server, roles: &[String]) -> Vec<Statement> {
     let [lend, take_back] = if server.is_shared() { LEND_SCHEMAS } else { LEND_ALL_DATA };
     let passed_on = PASSED_ON.replace("$lend", lend).replace("$take_back", take_back);
     let mut statements = vec![server.fill(&passed_on).0.replace("$those", &those)];
-    // One role at a time: a default privilege that one of them gave to another would be changed twice.
+    // Drop one role at a time. With several, PostgreSQL would try to change a default privilege between two of them
+    // twice.
     statements.extend(roles.iter().map(|role| format!("DROP OWNED BY {}", quoted(role))));
     statements
 }
@@ -68,7 +71,8 @@ const LEND_ALL_DATA: [&str; 2] = [
     "EXECUTE format('GRANT pg_read_all_data TO %s', given.giver);",
     "EXECUTE format('REVOKE pg_read_all_data FROM %s', given.giver);",
 ];
-/// The alternative for an account that may be unable to grant `pg_read_all_data`.
+/// Gives a grantor temporary access to the schemas, and takes it back. It replaces [`LEND_ALL_DATA`] on a shared
+/// server, where the account may be unable to grant `pg_read_all_data`.
 const LEND_SCHEMAS: [&str; 2] = [
     "lent := (SELECT string_agg(quote_ident(nspname), ', ') FROM pg_namespace WHERE nspowner IN {our_roles}
         AND NOT has_schema_privilege(given.giver::oid, oid, 'USAGE'));
@@ -76,9 +80,11 @@ const LEND_SCHEMAS: [&str; 2] = [
     "IF lent IS NOT NULL THEN EXECUTE format('REVOKE USAGE ON SCHEMA %s FROM %s', lent, given.giver); END IF;",
 ];
 
-/// Revokes privileges that were granted by a role other than the object's owner, which `DROP OWNED` misses. They must
-/// be revoked as the grantor; this runs no tenant's code. The grantor needs access to the schema and the owner's grant
-/// option. It may have lost both, so this transaction grants them temporarily.
+/// Revokes privileges that were granted by a role other than the object's owner. `DROP OWNED` misses those, because
+/// they can be revoked only as the grantor. Acting as the grantor here runs no tenant's code.
+///
+/// To revoke, the grantor needs access to the schema and a grant option from the owner. It may have lost both, so they
+/// are granted temporarily.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

@@ -1,4 +1,5 @@
-//! Passes a login's large objects to the tenant, on a server where the account cannot keep logins from creating them.
+//! Reassigns large objects from a tenant's logins to its group role. That is needed on servers where the account cannot
+//! stop logins from creating large objects.
 
 use reeve_domain::TenantId;
 
@@ -12,7 +13,8 @@ const BATCH: usize = 1_000;
 const NEXT: &str = "SELECT oid::bigint FROM pg_largeobject_metadata \
     WHERE lomowner IN (to_regrole($1 || '_a')::oid, to_regrole($1 || '_b')::oid) LIMIT $2";
 
-/// Only its owner can use a large object, and the two logins alternate. So a rotation makes their group role the owner.
+/// Makes the group role the owner of the logins' large objects. Call it at a password rotation: the application then
+/// changes to its other login, which could not use the first login's large objects.
 pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     if server.capabilities().has(Capability::BuiltInPrivileges) || !super::exists(server, tenant).await? {
         return Ok(());

@@ -22,7 +22,7 @@ pub const READY: &str = "reeve database, closed to all but its tenant";
 const COUNT: &str = "SELECT count(*) FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
 const NOT_PERMITTED: &str = "42501";
 
-/// What `PUBLIC` can use in this database, although [`schema_grants`] revoked it.
+/// The built-in features that `PUBLIC` can still use, because the revocations of [`schema_grants`] had no effect.
 const KEPT_BY_PUBLIC: &str = "SELECT 'the language plpgsql' WHERE has_language_privilege('public', 'plpgsql', 'USAGE') \
     UNION ALL SELECT 'large objects' WHERE has_function_privilege('public', 'lo_create(oid)', 'EXECUTE')";
 
@@ -59,7 +59,8 @@ pub async fn create_database(
     Ok(warnings)
 }
 
-/// Without HBA rules, any login could enter a new database before `PUBLIC` has lost its privileges.
+/// The `CREATE DATABASE` option that keeps a new database closed on a shared server. Reeve has no HBA rules there, so
+/// any login could otherwise connect before `PUBLIC` loses its privileges.
 fn closed_at_first(server: &Server) -> &'static str {
     match server.is_shared() {
         true => " ALLOW_CONNECTIONS false",
@@ -73,7 +74,8 @@ fn allow_connections(server: &Server, database: &str) -> Option<Statement> {
     server.is_shared().then_some(allow)
 }
 
-/// Runs [`schema_grants`]. Some providers give the schema `public` of a new database to their administrators' role.
+/// Runs [`schema_grants`]. That can fail on hosted servers, where the provider's administrator role owns the schema
+/// `public`.
 pub(crate) async fn grant_schemas(server: &Server, database: &str, tenant: &TenantId) -> Result<(), Error> {
     let granted = server.in_one_transaction(database, &schema_grants(tenant)).await;
     granted.map_err(|error| match error.code() {
@@ -117,7 +119,7 @@ pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), 
     let drop = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", quoted(database));
     let dropped = server.execute_outside_transaction_ending_blockers(drop).await;
     dropped.map_err(|error| match error.code() {
-        // Providers' monitoring connects to every database now and then.
+        // Retry: a hosting provider's monitoring connects briefly to every database, as a superuser.
         NOT_PERMITTED => Error::retry(
             "SESSIONS",
             format!(
@@ -254,7 +256,7 @@ pub async fn create_canary(server: &Server) -> Result<(), Error> {
     }
     let mut statements = vec![format!("REVOKE ALL ON DATABASE {canary} FROM PUBLIC")];
     if let Some(allow) = allow_connections(server, canary) {
-        // A spare agent may do the same at this moment.
+        // Take a lock, because a standby agent may run the same statements at this moment.
         statements.insert(0, format!("SELECT pg_advisory_xact_lock(hashtextextended('{canary}', 0))"));
         statements.push(allow);
     }

@@ -29,7 +29,8 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
 
     let statements = [
         create(&group, format!("NOLOGIN {PLAIN}")),
-        // A member of the group, so that it keeps control of the materialized views that the group owns.
+        // The owner role is a member of the group role, so that it can still alter materialized views that the group
+        // owns.
         create(&ddl, format!("NOLOGIN INHERIT {PLAIN} IN ROLE {group}")),
         create(&a, login.clone()),
         create(&b, login),
@@ -60,21 +61,23 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     if roles.is_empty() {
         return Ok(0);
     }
-    // An operator may have kept the tenant's data under another name.
+    // Refuse if the roles own objects elsewhere: an operator may have kept the tenant's data under another name.
     own_nothing_elsewhere(server, tenant).await?;
     let ordered = own(tenant).into_iter().map(|role| role.as_str().to_owned());
     let personal = roles.iter().filter(|role| Ident::is_for_logins(role)).cloned();
     let ordered: Vec<String> = personal.chain(ordered.filter(|role| roles.contains(role))).collect();
-    // Privileges in the tenant's own database are never revoked.
+    // Revoke privileges only once the tenant's database is gone. `DROP OWNED` would otherwise drop the tenant's
+    // objects.
     let is_alone = !super::exists(server, tenant).await?;
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
-            // A database that referred to them at the last attempt may do so again at any moment.
+            // If no database refers to the roles now, keep the last attempt's list: those may grant to them again at
+            // any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
-            // The roles are dropped in the last database's transaction, so put a different database last at each
-            // attempt.
+            // Only the last database is safe from new grants, because the roles are dropped in its transaction. So put
+            // a different database last at each attempt.
             let index = tried % naming.len().max(1);
             naming.rotate_left(index);
         }
@@ -114,9 +117,11 @@ async fn drop_with_grants(
     grants::revoke_in(server, last, &statements).await
 }
 
-/// Fails if the tenant's roles own anything outside its own database: another database, or objects in one. An operator
-/// may have restored them on purpose. Default privileges do not count, since they are dropped with their role. Nor do
-/// large objects on a shared server, which a tenant can create in any database that is open to `PUBLIC`.
+/// Fails if the tenant's roles own another database, or objects in another database. An operator may have restored such
+/// data on purpose.
+///
+/// Default privileges do not count, because they are dropped with their role. Large objects on a shared server do not
+/// count either, because a tenant can create them in any database that is open to `PUBLIC`.
 pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let owned: Vec<String> = sqlx::query_scalar(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \

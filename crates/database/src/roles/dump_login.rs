@@ -1,7 +1,7 @@
 //! The login that dumps one tenant's databases on a shared server.
 //!
 //! It has the privileges of the tenant's own roles, because `pg_read_all_data` would also give access to unrelated
-//! databases. Only the process that admitted it last knows its password.
+//! databases. Each agent process sets its own password for it in [`admit`], so only the latest caller can log in.
 
 use super::{create_if_missing, joined};
 use crate::admission;

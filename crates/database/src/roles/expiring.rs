@@ -11,7 +11,8 @@ use crate::server::{Server, Statement};
 const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// PostgreSQL refuses the password after `until`, also while the agent is down. Open sessions are not affected.
+/// A statement that lets the role log in until `until`. PostgreSQL enforces that time, even while the agent is down.
+/// Open sessions outlast it.
 pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
     format!(
         "ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL {}",
@@ -28,7 +29,7 @@ pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limi
     if server.capabilities().has(Capability::BypassRls) {
         disabled.push_str(" NOBYPASSRLS");
     }
-    // A session may have altered its own role, and still hold the lock on that catalog row.
+    // End any blockers: a session that has altered its own role may still hold the lock on that catalog row.
     server.execute_ending_blockers("postgres", &[disabled]).await
 }
 

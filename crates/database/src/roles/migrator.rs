@@ -44,7 +44,7 @@ pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroi
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
     server.in_one_transaction("postgres", &[limit]).await?;
-    // Some drivers insist on 4096 iterations.
+    // Use the standard verifier, not the quick one, because some drivers insist on 4096 iterations.
     enable(server, tenant, verifier).await
 }
 

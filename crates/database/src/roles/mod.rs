@@ -11,14 +11,15 @@ use crate::identifiers::{Ident, literal, quoted};
 pub use crate::server::connector::DUMP_ROLE;
 use crate::server::{Server, Statement};
 
-/// The role that members replicate as.
+/// The role with which a group's standbys replicate.
 pub const REPLICATOR: &str = "ctl_replicator";
 
-/// Has no privileges. A member may log in over the socket to the database of its own name; see `backup::side`.
+/// A role without privileges. `pg_hba.conf` lets each of its members log in over the socket to the database that has
+/// the member's name; see `backup::side`.
 pub(crate) const LOAD_ROLE: &str = "ctl_load";
 
-/// Has no privileges. A member may log in to the database of its own name over the network, with a certificate of the
-/// cluster in addition to its password; see `online::login`.
+/// A role without privileges. `pg_hba.conf` lets each of its members log in over the network to the database that has
+/// the member's name. That needs a certificate of the cluster as well as the password; see `online::login`.
 pub(crate) const MOVE_ROLE: &str = "ctl_move";
 
 /// Lets the dump role log in to a database. On a server that is not shared, it writes nothing if the role already can.
@@ -29,7 +30,7 @@ pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
     }
 }
 
-/// The same, in an admin session that is open.
+/// Like [`admit_dump`], in an open admin session.
 pub async fn admit_dump_in(server: &Server, session: &mut PgConnection, database: &str) -> Result<(), Error> {
     if server.is_shared() {
         return dump_login::admit(server, database).await;
@@ -49,8 +50,8 @@ pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Res
     Ok(admitted.fetch_optional(session).await?.unwrap_or(false))
 }
 
-/// The options of `CREATE ROLE` for any of Reeve's roles. On a shared server the cluster's mark role becomes a member
-/// of the new role, which also gives the account the new role's privileges.
+/// Completes the options of `CREATE ROLE` for any of Reeve's roles. On a shared server, it adds the cluster's marker
+/// role as a member of the new role. The account is a member of the marker role, and so gets the new role's privileges.
 pub(crate) fn joined(server: &Server, options: &str) -> String {
     match server.mark_role() {
         Some(mark) => format!("{options} ROLE {mark}"),
@@ -60,8 +61,8 @@ pub(crate) fn joined(server: &Server, options: &str) -> String {
 
 /// Statements that give what these roles own in one database to `heir`, a quoted name, and revoke their privileges.
 ///
-/// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server those would not be Reeve's, so the
-/// statements fail if the roles own one.
+/// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server, any that these roles own were not
+/// created by Reeve and must stay untouched. The statements fail in that case.
 pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
     let list = |form: fn(&str) -> String| roles.iter().map(|role| form(role)).collect::<Vec<_>>().join(", ");
     let guard = format!(
@@ -88,7 +89,8 @@ pub(crate) fn create_if_missing(role: &str, options: &str) -> String {
 
 /// The setting of each superuser and personal login, as `pg_db_role_setting` has it.
 pub const EVERY_STATEMENT: &str = "log_statement=all";
-/// A statement of the extended protocol that fails before it runs is logged only with its error.
+/// An additional setting for personal logins. `log_statement` misses a statement of the extended protocol that fails
+/// before it runs, and this setting logs it with its error.
 pub const FAILED_STATEMENTS: &str = "log_min_error_statement=error";
 
 /// Has PostgreSQL log every statement of a superuser or a personal login.

@@ -1,7 +1,8 @@
 //! Marks the tables whose reads and writes pgaudit records.
 //!
-//! pgaudit logs each use of a table on which the role in `pgaudit.role` has the privilege for that use. That role cannot
-//! log in and has no members, so its privileges are only marks. They are replicated and backed up with the table.
+//! pgaudit logs an access to a table if the role named in `pgaudit.role` has the privilege for that access. So a table
+//! is marked by granting privileges to that role. The role cannot log in and has no members, so the grants give no real
+//! access. They are replicated and backed up with the table.
 
 use reeve_schema::Setup;
 use sqlx::{PgConnection, Row};
@@ -18,8 +19,10 @@ const LEDGER: &str = "_reeve.schema_migrations";
 const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
 
-/// The role is created only where it is needed, because an agent of release 0.2 reports it as unknown.
-/// Backups name it, so all clusters on a shared server use the same one, and none of them changes or drops it.
+/// Creates the audit role. Call it only when the role is needed, because an agent of release 0.2 reports it as unknown.
+///
+/// The role's name is the same in every cluster, because backups contain it. Clusters on a shared server therefore
+/// share the role, and none of them changes or drops it.
 pub(crate) async fn create_role(server: &Server) -> Result<(), Error> {
     server.in_one_transaction("postgres", &[create_if_missing(AUDIT_ROLE, "NOLOGIN")]).await
 }
@@ -45,9 +48,11 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 
 /// Makes the marks match the channel's list, and returns warnings about what is not audited.
 ///
-/// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a name was removed
-/// from the list, and only at the newest version, which the list describes. At that version, a name that matches no
-/// table is an error.
+/// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a pattern was removed
+/// from the list.
+///
+/// The list describes the channel's newest version. So marks are removed only if `is_newest`, and only then is a
+/// pattern that matches no table an error.
 pub async fn settle(
     server: &Server,
     session: &mut PgConnection,

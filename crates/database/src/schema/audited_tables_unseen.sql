@@ -1,4 +1,5 @@
-/* What can use a marked table unseen: pgaudit skips whatever runs as a role that the session's role is no member of. */
+/* The functions and foreign keys that can use an audited table without being logged. pgaudit skips whatever runs as a
+   role of which the session role is not a member. */
 WITH marked AS (
     SELECT DISTINCT c.oid, relname FROM pg_class c, aclexplode(relacl) WHERE grantee = to_regrole('ctl_audit')
 )

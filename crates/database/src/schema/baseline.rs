@@ -21,8 +21,8 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Takes the migrations from the order, or from Reeve's own ledger in the dump and the tool's history table.
-/// It changes nothing, and needs no other table's rows.
+/// Determines which migrations the dump has. A version given in `order` takes precedence. Otherwise it uses Reeve's
+/// ledger and the migration tool's history table in the dump. It changes nothing, and needs no other table's rows.
 pub(crate) async fn read<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,
@@ -43,7 +43,8 @@ pub(crate) async fn read<'a>(
         return Err(beyond(own.highest()));
     }
     let of_tool = match read_histories(session, channel, own.highest() > 0).await? {
-        // Reeve does not write Hasura's history, so it and the ledger each hold part of the applied versions.
+        // Reeve does not write Hasura's history table, so the applied versions are split between that table and the
+        // ledger.
         Some((versions, repeatables)) if channel.layout == Layout::Hasura => {
             Some((&versions | &own.0, repeatables))
         }

@@ -1,7 +1,7 @@
 //! The table `_reeve.migration_progress`, which records the progress of a file that runs without a transaction.
 //!
-//! A unit that can run in a transaction commits together with its checkpoint. Any other unit is recorded before it
-//! starts.
+//! Such a file runs in units: single statements, or `BEGIN ... COMMIT` blocks. A unit that can run in a transaction
+//! commits together with its checkpoint. Any other unit is recorded as running before it starts.
 
 use reeve_schema::{Interruption, Unit};
 use sha2::{Digest, Sha256};
@@ -49,7 +49,7 @@ pub struct Checkpoint {
     pub started_ms: i64,
     /// Units that are committed.
     pub done: usize,
-    /// A hash of the committed units' SQL, so that the rest of the file can be replaced.
+    /// A hash of the committed units' SQL. It shows whether a corrected file still begins with those units.
     pub(super) done_hash: String,
     /// A committed unit did more than change a setting.
     pub(super) has_effects: bool,

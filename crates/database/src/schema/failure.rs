@@ -15,7 +15,8 @@ use crate::server::capabilities::Capability;
 /// SQLSTATE classes for connections, resources and shutdowns. The file is not at fault, and the general message gives
 /// the remedy.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
-/// In a migration it is the file's own transaction that uses the object, so a retry would fail the same way.
+/// "Object in use" is normally transient. In a migration, the file's own transaction uses the object, so a retry would
+/// fail in the same way.
 const IN_USE: &str = "55006";
 /// Classes whose DETAIL and HINT name objects. Others list a row's values.
 const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
@@ -76,8 +77,9 @@ fn copy_row(context: &str) -> Option<usize> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// The message with unknown names redacted. It reads the catalog only if the file's own words are not enough, and rolls
-/// back first, because the file may have named objects after row data.
+/// The message with unknown names redacted. The file's own words count as known. If that leaves something redacted, the
+/// catalog's names are added. The transaction is rolled back before that, because the file may have created objects
+/// whose names contain row data.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);

@@ -194,7 +194,7 @@ impl Entry {
         };
         match (named, in_place) {
             (Some((number, version)), _) if has_text(version) => Ok(number),
-            // It was renamed.
+            // The version was renamed: the file at this number has the same content.
             (_, Some(version)) if has_text(version) => Ok(number),
             (Some((_, version)), _) => Err(changed(version)),
             (None, Some(_)) => Err(lacking()),

@@ -103,7 +103,8 @@ impl LiveRunner<'_> {
         self.apply_units(change, checkpoint).await
     }
 
-    /// Like [`LiveRunner::apply`] for a repeatable file at an earlier version: returns why it was skipped, if it was.
+    /// Like [`LiveRunner::apply`], for a repeatable file in a database that is below the newest version. If the file
+    /// needs an object that does not exist yet, it is skipped, and the error is returned as `Some`.
     pub async fn apply_if_possible(&mut self, change: &Change<'_>) -> Result<Option<Error>, Error> {
         match self.apply(change).await {
             Err(error) if change.script().in_transaction && UNDEFINED.contains(&error.code()) => {
@@ -230,8 +231,8 @@ impl LiveRunner<'_> {
         let was_dropping = checkpoint.running == Running::DropIndex;
         let interruption = statement.interruption();
         self.execute(&checkpoint.start(unit, &interruption)).await?;
-        // Wait long for locks: concurrent index statements block no other session, and an unknown statement must not be
-        // interrupted.
+        // Use the long lock timeout. A concurrent index statement blocks no other session while it waits. Any unknown
+        // statement could be left half-applied by a timeout.
         let waits_long = interruption != Interruption::Harmless;
         if waits_long {
             self.wait_long(true).await?;
@@ -294,7 +295,7 @@ impl LiveRunner<'_> {
         has_checkpoint: bool,
     ) -> Result<(), Error> {
         let (setup, migration) = (self.runner.setup.clone(), change.migration);
-        // Deferred triggers run with the file's settings; the records are written without them.
+        // Run the deferred triggers now, with the file's settings. Then reset the settings before writing the records.
         let reset = format!(
             "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}; {}",
             self.runner.set_role,

@@ -38,7 +38,7 @@ pub struct LockRetry<'a> {
     server: &'a Server,
     tenant: &'a TenantId,
     pub limits: LockLimits,
-    /// Receives what the migration waits for; an empty text when it goes on.
+    /// Called with a description of what the migration waits for, and with an empty text when the wait ends.
     report: &'a (dyn Fn(&str) + Sync),
     backoff: Backoff,
     /// When the current transaction first failed, and how often it has.

@@ -36,7 +36,8 @@ pub struct Channel {
     pub baseline: Option<Baseline>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// The repeatable files and the seeds of earlier versions, by the highest version that they are for.
+    /// The repeatable files and the seeds that belong to earlier versions. The key is the highest version to which they
+    /// apply.
     pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
     /// Runs in a new database before everything else.
     pub bootstrap: Option<Migration>,

@@ -39,20 +39,20 @@ FROM relations r JOIN pg_attribute a ON a.attrelid = r.oid AND a.attnum > 0 AND 
     LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (r.oid, a.attnum)
 WHERE r.relkind IN ('r', 'p', 'f', 'c')
 UNION ALL
--- PostgreSQL 18 also lists NOT NULL here.
+-- Skip NOT NULL constraints, which PostgreSQL 18 also lists here. The column's entry covers them.
 SELECT format('constraint %I on %s', c.conname, r.qualified), r.name, pg_get_constraintdef(c.oid, true)
 FROM relations r JOIN pg_constraint c ON c.conrelid = r.oid WHERE c.contype NOT IN ('n', 't') AND c.conparentid = 0
 UNION ALL
 SELECT 'index ' || i.indexrelid::regclass::text, r.name, concat_ws('|', pg_get_indexdef(i.indexrelid, 0, true), i.indisvalid)
 FROM relations r JOIN pg_index i ON i.indrelid = r.oid
 WHERE NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.indexrelid AND contype IN ('p', 'u', 'x'))
-    -- The next `reeve maintain reindex` drops these.
+    -- Skip the leftovers of an interrupted reindex. The next `reeve maintain reindex` drops them.
     AND NOT EXISTS (SELECT FROM pg_description WHERE (classoid, objoid) = ('pg_class'::regclass, i.indexrelid)
         AND description = 'reeve: left by an interrupted reindex')
 UNION ALL
 SELECT format('trigger %I on %s', t.tgname, r.qualified), r.name, concat_ws('|', pg_get_triggerdef(t.oid, true), t.tgenabled)
 FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
-    -- Those of a freeze or a quota; see agent_schema.rs.
+    -- Skip the triggers that the agent adds for a freeze or a quota. See agent_schema.rs.
     AND t.tgfoid NOT IN (SELECT objid FROM pg_depend d JOIN pg_extension e ON (e.tableoid, e.oid) = (d.refclassid, d.refobjid)
         WHERE e.extname = 'plpgsql' AND d.classid = 'pg_proc'::regclass AND d.deptype = 'e')
 UNION ALL

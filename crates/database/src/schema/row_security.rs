@@ -1,8 +1,8 @@
 //! Lets a migration's statement see every row of a table on which row-level security is forced.
 //!
-//! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. It is then
-//! repeated as the migration login, which has `BYPASSRLS` while a step runs. The owner never has that attribute: the
-//! application's views and `SECURITY DEFINER` functions would bypass their policies too.
+//! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. The statement
+//! is then repeated as the migration login, which has `BYPASSRLS` while it is enabled. The owner role never gets that
+//! attribute, because its views and `SECURITY DEFINER` functions would then bypass policies for the application too.
 //!
 //! If the account cannot grant that attribute, `FORCE ROW LEVEL SECURITY` is turned off for that one statement, inside
 //! the file's transaction. That locks the tables until the transaction ends.
@@ -21,7 +21,8 @@ const CALLS: [&str; 3] = ["do", "call", "select"];
 const OTHER_READERS: [&str; 10] =
     ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
-/// Raises an error in place of PostgreSQL's own, which cannot be triggered until the table forces row-level security.
+/// Fails in place of a block that would force row-level security on a table and then write to it. PostgreSQL's own
+/// error cannot be triggered in advance, because the table does not force row-level security yet.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
 /// Runs instead of a statement that needs `BYPASSRLS`, and fails, if the migration role lacks that attribute.
 const REFUSE_BYPASS: &str = "DO $$ BEGIN RAISE feature_not_supported USING COLUMN = 'reeve_bypass'; END $$";
@@ -34,24 +35,28 @@ const FACTS: &str = include_str!("row_security.sql");
 pub(super) struct RowSecurity {
     /// Whether some table may force row-level security. `None`: not looked up yet.
     is_forced: Option<bool>,
-    /// The file's statements so far that may have changed a setting. `None` in a new database, which has no customer's rows.
+    /// The file's earlier statements that may have changed a setting. `None` in a new database, which has no customer
+    /// rows yet.
     pub(super) earlier: Option<String>,
 }
 
 struct Facts {
     /// False if the file has switched roles, or sets a value that a policy may read. The file may then rely on the
-    /// policy to select its rows, and would change too many without it.
+    /// policy to select rows, and bypassing the policy would change too many.
     may_bypass: bool,
     catches_errors: bool,
     /// A table with forced row security that the statement may reach.
     table: Option<String>,
-    /// Such a table that it reaches through a view or a `SECURITY DEFINER` function, where `BYPASSRLS` does not help.
+    /// A table with forced row security that the statement reaches through a view or a `SECURITY DEFINER` function.
+    /// `BYPASSRLS` does not help there.
     table_as_owner: Option<String>,
-    /// Such a table that it reaches through a materialized view, which holds only the rows that the policies allow.
+    /// A table with forced row security that the statement reaches through a materialized view. The view holds only the
+    /// rows that the policies allow.
     table_as_stored: Option<String>,
     /// Whether the statement itself may force row security on a table, and then use that table.
     forces_meanwhile: bool,
-    /// Set if such a statement also writes rows. True if it may reach that table as the table's owner.
+    /// `Some` if `forces_meanwhile` holds and the statement also writes rows. The value is whether it may reach the
+    /// table as the table's owner.
     writes_meanwhile_as_owner: Option<bool>,
     /// The OIDs of all tables with forced row security that it may reach, as the text of an array.
     tables: String,
@@ -97,7 +102,8 @@ impl Runner<'_> {
                     || statement.creates_table_from_query()))
         {
             let facts = self.facts(statement).await?;
-            // PostgreSQL's row security error would come after a commit, or be caught by the statement.
+            // Normally the statement is just tried, and repeated after a row security error. That does not work if it
+            // may commit before the error, or catch the error.
             let hides_error = may_commit || facts.catches_errors;
             let unnoticed = facts.table.filter(|_| hides_error);
             let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
@@ -163,8 +169,8 @@ impl Runner<'_> {
 
     async fn send_unforced(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
         let (facts, sql) = (self.facts(statement).await?, statement.sql.to_ascii_lowercase());
-        // Outside a transaction, other sessions would see the change. Views and functions of the owner would bypass
-        // their policies, and a materialized view would keep the rows.
+        // Refuse where turning FORCE off is unsafe. Outside a transaction, other sessions would see the change. The
+        // owner's views and functions would bypass their policies too. A materialized view would store the hidden rows.
         if !in_transaction
             || facts.table.is_none()
             || facts.table_as_owner.is_some()

@@ -19,7 +19,7 @@ WITH RECURSIVE objects (name, kind, body) AS MATERIALIZED (
 ), forced AS (
     SELECT c.oid AS id, c.oid::regclass::text AS name, as_owner, is_stored
     FROM reached r, regexp_split_to_table(r.body, '[][[:space:]"''(),.;:=<>|*+-]+') AS word, pg_class c
-    -- EXECUTE may build any name.
+    -- A statement that uses EXECUTE may build any name, so it counts as reaching every table.
     WHERE is_own AND relforcerowsecurity AND relrowsecurity AND word IN (lower(relname), 'execute')
         AND current_setting('row_security') = 'off'
 ), forced_meanwhile AS (
@@ -31,7 +31,7 @@ WITH RECURSIVE objects (name, kind, body) AS MATERIALIZED (
         AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(force|enable)\\s+row\\s')
         AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'\\m(update|from|into)\\s')
 ), written_meanwhile AS (
-    -- These can fail a statement, so blocks that only define policies are left out.
+    -- A match here can make the statement fail, so require a write. Blocks that only define policies do not match.
     SELECT as_owner FROM forced_meanwhile
     WHERE (relforcerowsecurity OR EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(?<!\\mno\\s+)force\\s+row\\s'))
         AND EXISTS (SELECT FROM reached WHERE is_own

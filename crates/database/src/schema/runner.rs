@@ -37,8 +37,8 @@ pub struct Runner<'a> {
     pub created: Created,
     /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub set_role: String,
-    /// The file's commit waits neither for the disk nor for standbys. A later commit of this session must wait for
-    /// both, which makes this one durable too.
+    /// If set, a file's commit waits neither for the disk nor for standbys. The caller must then make a later,
+    /// synchronous commit in this session, which also makes the earlier commits durable.
     pub defers_flush: bool,
     /// Whether nothing of the current file has been committed.
     in_transaction: bool,
@@ -105,7 +105,7 @@ impl<'a> Runner<'a> {
         self.execute_for(&migration.file, start).await?;
 
         let statements = &migration.up.statements;
-        // Releasing a savepoint of ours would release the file's own.
+        // Use no savepoints of our own if the file has any: releasing ours would also release the file's.
         let has_savepoints = statements.iter().any(|one| starts_with(one, "SAVEPOINT"));
         for statement in statements {
             // SET TRANSACTION is refused inside a savepoint.
@@ -120,12 +120,12 @@ impl<'a> Runner<'a> {
         if !self.in_transaction {
             finish.push("BEGIN".to_owned());
         }
-        // Deferred triggers run with the file's settings; the history is written without them.
+        // Run the deferred triggers now, with the file's settings. Then reset the settings before writing the history.
         finish.push(format!("SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}", self.set_role));
         self.execute_for(&migration.file, finish.join("; ")).await?;
         let mut record = Vec::new();
         if let Some(row) = history::record(&self.setup, migration, began.elapsed()) {
-            // The file may have dropped the table.
+            // Create the history table again, in case the file has dropped it.
             record.extend(history::create_table(&self.setup));
             record.push(row);
         }

@@ -23,7 +23,8 @@ impl Templates {
     }
 }
 
-/// The versions get files without SQL, so a database's ledger does not depend on which dumps are kept.
+/// Builds the channel. Each version gets a placeholder file without SQL. The checksums in a database's ledger are
+/// therefore the same whichever dumps the registry still keeps.
 pub fn parse(
     listing: &SchemaChannel,
     unpack: impl Fn(&SchemaFile) -> Result<File, Error>,

@@ -90,7 +90,7 @@ impl Server {
             self.admin_pool.close_all();
         }
         match database {
-            // The session outlives the operation that opens it.
+            // Mark the session with no operation id, because it is pooled and outlives the current operation.
             SHARED => marks::for_operation("", self.open(database)).await,
             _ => self.open(database).await,
         }

@@ -163,7 +163,8 @@ impl Capabilities {
         );
         let query = sqlx::query_scalar(AssertSqlSafe(query));
         let mut measured = Capabilities(query.fetch_one(&mut *session).await?);
-        // A provider's build of PostgreSQL may allow these to its administrators, whatever the catalogs show.
+        // A hosting provider's PostgreSQL may allow these two even if the catalogs do not show it. So try them and roll
+        // back.
         let role = format!("ctl_trial_{:08x}", rand::random::<u32>());
         let trials = [
             (Capability::BypassRls, format!("CREATE ROLE {role} BYPASSRLS; ALTER ROLE {role} NOBYPASSRLS")),

@@ -85,7 +85,8 @@ impl Connector {
                 .args(["--host", host])
                 .env("PGSSLMODE", "verify-full")
                 .env("PGGSSENCMODE", "disable")
-                // libpq gives up if it may not look for a client certificate in the agent's home directory.
+                // Name a client certificate that cannot exist. Otherwise libpq looks in the agent's home directory, and
+                // fails if it may not read there.
                 .env("PGSSLCERT", "/dev/null/none")
                 .env("PGSSLROOTCERT", ca),
         };

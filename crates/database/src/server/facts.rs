@@ -18,7 +18,7 @@ const FACTS: &str = "SELECT current_setting('server_version_num')::integer / 100
     coalesce((SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()), false)";
 const PROVIDERS: [&str; 4] = ["rds", "aurora", "cloud-sql", "azure"];
 
-/// What can change while the agent runs.
+/// The measured properties of a server, which can change while the agent runs.
 #[derive(Clone, Copy)]
 pub(super) struct Facts {
     pub(super) capabilities: Capabilities,
@@ -26,7 +26,7 @@ pub(super) struct Facts {
     pub(super) sees_tls: bool,
 }
 
-/// Logs in. Returns the major version too.
+/// Logs in, and returns the server's major version and its facts.
 pub(super) async fn measure(connector: &Connector) -> Result<(u32, Facts), Error> {
     let options = connector.options(SessionSettings::peer(), &connector.account, "postgres");
     let mut session: PgConnection = connect(&options).await.map_err(|error| {

@@ -1,6 +1,8 @@
-//! Checks each new session on a shared server: this process holds the acting agent's lock, and the database is Reeve's.
+//! Checks, for each new session on a shared server, that this agent holds the group's advisory lock (see `acting`) and
+//! that the database is Reeve's.
 //!
-//! A takeover also ends the open sessions. The two together keep a replaced agent from changing anything.
+//! An agent that takes the lock over also ends its predecessor's open sessions. Together, these two measures keep a
+//! replaced agent from changing anything.
 
 use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, PgConnection, Row};
@@ -22,8 +24,8 @@ pub(crate) enum Holder {
     /// It has never asked for the lock.
     #[default]
     Unknown,
-    /// The session `pid` holds the lock. It also holds a second lock on `token`, because another server may have a
-    /// process with the same pid.
+    /// The session `pid` holds the lock. That session also holds an advisory lock on the random `token`. The token
+    /// identifies it after a failover, when another server may have a process with the same pid.
     Session {
         pid: i32,
         token: i32,

@@ -40,7 +40,8 @@ pub fn password(options: &PgConnectOptions) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(password.into_owned()))
 }
 
-/// sqlx shows some options only in a URL, and panics if the host or the user does not fit into one.
+/// The options with a dummy host and user, for conversion to a URL. sqlx exposes some options only through a URL, and
+/// panics if the real host or user is not valid in one.
 fn printable(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().host("host").username("user")
 }

@@ -39,7 +39,8 @@ use crate::redact::Names;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times a login is polled before it yields to other tasks.
 const POLLS_PER_TURN: usize = 64;
-/// The interval between checks for blocking sessions. An incidental blocker is gone by then.
+/// The interval between checks for blocking sessions. A session that blocks only briefly is gone by then, and is not
+/// terminated.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to free a closed session's connection slot.
 const SLOT_FREE_AFTER: Duration = Duration::from_millis(100);
@@ -55,7 +56,7 @@ const END_BLOCKERS: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_bl
 const END_OUR_BLOCKERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE pid = ANY (pg_blocking_pids($1)) AND usesysid IN {our_roles}";
 
-/// The first word of the `application_name` of the agent's sessions as a tenant.
+/// The first word of the `application_name` of the probe sessions that the agent opens with a tenant's login.
 pub const PROBE: &str = "reeve-probe";
 
 /// A statement made of quoted parts.
@@ -69,7 +70,7 @@ pub struct Server {
     connectors: Arc<Connectors>,
     facts: Arc<Mutex<Facts>>,
     sharing: Option<Arc<Sharing>>,
-    /// Set on a shared server, except for an observer.
+    /// Set on a shared server, except in a read-only handle from [`Server::observer`].
     fence: Option<Arc<Fence>>,
     admin_pool: Arc<AdminPool>,
     reserved: Arc<Mutex<Option<PgConnection>>>,
@@ -186,8 +187,8 @@ impl Server {
         &self.names
     }
 
-    /// Holds one admin session outside the pool, for when no login succeeds. The session is closed when the server
-    /// begins to stop, because a smart shutdown would wait for it.
+    /// A place for one admin session outside the pool, which stays usable when new logins fail. That session is closed
+    /// when the server begins to stop, because a smart shutdown would wait for it.
     pub fn reserved_session(&self) -> &Mutex<Option<PgConnection>> {
         &self.reserved
     }
@@ -233,7 +234,8 @@ impl Server {
         self.open_with(database, self.admin_settings()).await
     }
 
-    /// An admin session that is read-only if the server's configuration makes clients' sessions so.
+    /// An admin session that keeps the server's own `default_transaction_read_only`, and so is read-only whenever
+    /// clients' sessions are.
     pub async fn control_as_configured(&self) -> Result<PgConnection, Error> {
         let own = self.admin_settings().without("default_transaction_read_only");
         Ok(self.open_with("postgres", own).await?)
@@ -321,8 +323,9 @@ impl Server {
         Ok(())
     }
 
-    /// Runs a script, and terminates the sessions that block it. Any tenant's session can lock another tenant's
-    /// database and roles indefinitely by naming them.
+    /// Runs a script, and terminates the sessions that block it. Otherwise one tenant could block the script
+    /// indefinitely, because any session can take a lock on another tenant's database or roles just by naming them in a
+    /// statement.
     async fn run_ending_blockers(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await?;
         let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
@@ -358,7 +361,8 @@ impl Server {
 
     async fn run_script(&self, session: &mut PgConnection, script: String) -> Result<(), Error> {
         self.refuse_foreign(session, &script).await?;
-        // Send the announcement in a separate message, since PostgreSQL logs a message before it runs any of it.
+        // Send the SQL that turns logging off in a separate message. PostgreSQL logs a whole message before running any
+        // of it.
         if self.capabilities().has(Capability::LogSettings)
             && let Some(announcement) = marks::announcement(&script)
         {
@@ -378,8 +382,10 @@ pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     }
 }
 
+/// Runs a login future, but lets it yield to other tasks only every [`POLLS_PER_TURN`] polls.
+///
 /// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. In an agent that is
-/// short of CPU time, no login would finish within its limit. Some yields remain, so that the limit also ends a login
+/// short of CPU time, every login would time out. It must still yield sometimes, so that the timeout can end a login
 /// whose verifier has a huge number of iterations.
 async fn yielding_rarely<T>(login: impl Future<Output = T>) -> T {
     let mut login = Box::pin(login);

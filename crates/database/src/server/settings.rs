@@ -1,7 +1,8 @@
 //! The settings of every session that the agent or one of its tools opens.
 //!
-//! A group's, a database's and a role's settings are meant for applications. Those in the startup packet take precedence
-//! over all of them, apply before the first statement, and survive `RESET ALL`.
+//! The settings of a group, a database or a role are meant for applications, so Reeve overrides them in the startup
+//! packet. Settings in that packet take precedence over all three, apply before the first statement, and survive `RESET
+//! ALL`.
 
 use std::fmt::Write;
 
@@ -66,7 +67,8 @@ const OWN_SQL: [(&str, &str); 25] = [
     ("from_collapse_limit", "8"),
 ];
 
-/// For a WAL receiver, which runs no SQL. PostgreSQL cuts `primary_conninfo` off after 1024 bytes.
+/// The few settings for a WAL receiver, which runs no SQL. Keep them short: PostgreSQL cuts `primary_conninfo` off
+/// after 1024 bytes.
 pub const OF_WAL_RECEIVER: &str = "-c idle_session_timeout=0 -c tcp_keepalives_idle=0 \
     -c tcp_keepalives_interval=0 -c tcp_keepalives_count=0";
 
@@ -80,29 +82,31 @@ impl SessionSettings {
         SessionSettings::admin(major, Capabilities::of_superuser(major))
     }
 
-    /// For Reeve's own SQL as the admin account. PostgreSQL refuses a login that names a setting which it may not change.
+    /// For Reeve's own SQL as the admin account. Privileged settings are included only if the account may change them,
+    /// because PostgreSQL would otherwise refuse the login.
     pub(crate) fn admin(major: u32, capabilities: Capabilities) -> SessionSettings {
         let privileged = [
             (Capability::TempFileLimit, ("temp_file_limit", "-1")),
-            // The role's own `log_statement` would log each of the agent's queries.
+            // Override the role's `log_statement = all`, which would log each of the agent's queries.
             (Capability::LogSettings, ("log_statement", "ddl")),
         ];
         let privileged = privileged
             .into_iter()
             .filter_map(|(needed, setting)| capabilities.has(needed).then_some(setting));
-        // A database's `role` setting would otherwise take its privileges away.
+        // Override any `role` setting of the database, which would take the account's privileges away.
         let privileged = privileged.chain([("role", "none")]);
         SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 
-    /// For Reeve's own SQL as any other role. It cannot lift `temp_file_limit`, so it sorts in memory.
+    /// For Reeve's own SQL as any other role. Such a role cannot lift `temp_file_limit`, so `work_mem` is raised to
+    /// sort in memory.
     pub fn unprivileged(major: u32) -> SessionSettings {
         let own = [("work_mem", "64MB"), ("local_preload_libraries", "")];
         SessionSettings::common(major).with(OWN_SQL).with(own)
     }
 
-    /// For Reeve's own SQL on another member. `transaction_timeout`, new in version 17, is left out because the
-    /// member's version may be unknown.
+    /// For Reeve's own SQL on a server whose version may be unknown, such as another member of the group.
+    /// `transaction_timeout` is left out, because servers before 17 would refuse the login.
     pub fn peer() -> SessionSettings {
         SessionSettings::unprivileged(0)
     }

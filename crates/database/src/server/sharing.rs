@@ -1,8 +1,9 @@
 //! Distinguishes Reeve's databases and roles from all others on a shared server.
 //!
-//! A database is this cluster's if the cluster's owner role owns it. A role is this cluster's if the cluster's mark, a
-//! role without a login, is its member. Both are set by the statement that creates the object, and no tenant can
-//! change them. The account is a member of the mark, and so has the privileges of all those roles.
+//! A database belongs to this cluster if the cluster's owner role owns it. A role belongs to this cluster if the
+//! cluster's marker role (the mark, which cannot log in) is a member of it. The owner and the membership are set by the
+//! statement that creates the object, and no tenant can change them. The admin account is a member of the mark, and so
+//! has the privileges of all of the cluster's roles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,20 +50,22 @@ pub(crate) struct Sharing {
     pub(crate) mark: String,
     owner: String,
     canary: String,
-    /// The passwords of dump logins are derived from it, so they are stored nowhere.
+    /// The key from which the passwords of dump logins are derived, so that they need not be stored.
     secret: hmac::Key,
     observer_pool: Arc<AdminPool>,
 }
 
 impl Sharing {
-    /// The start of the `application_name` of this cluster's sessions of one kind. Two clusters may use one account.
+    /// The start of the `application_name` of this cluster's sessions of the given kind. It includes a hash of the
+    /// cluster's id, because two clusters may use the same account.
     pub(crate) fn session_name(&self, kind: &str) -> String {
         format!("reeve-{kind} @{:08x}", self.number >> 32)
     }
 }
 
 impl Server {
-    /// A handle to the same server, which also has other people's databases and roles.
+    /// A handle that treats the same server as shared: it may also hold databases and roles that are not this
+    /// cluster's.
     pub fn shared_as(&self, cluster_id: &str, group: &str) -> Server {
         let hash = Sha256::digest(cluster_id.as_bytes());
         let number = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -128,7 +131,7 @@ impl Server {
         }
     }
 
-    /// The id of the shadow database and its roles.
+    /// The tenant id under which the shadow database and its roles are created. See [`tenant::shadow_id`].
     pub fn shadow_id(&self) -> TenantId {
         let own = |sharing: &Sharing| TenantId::from_random(sharing.number >> 32);
         self.sharing().map_or_else(tenant::shadow_id, own)
@@ -178,8 +181,8 @@ impl Server {
         identifiers::ours(sql.replace("{account}", &literal(&self.connector().account)))
     }
 
-    /// Fails if the text has the name of a tenant's database or role, and the object of that name is not this cluster's.
-    /// Every script of an admin session passes through here.
+    /// Fails if `text` names a tenant's database or role that exists but does not belong to this cluster. Every script
+    /// of an admin session is checked here.
     pub(crate) async fn refuse_foreign(&self, session: &mut PgConnection, text: &str) -> Result<(), Error> {
         if !self.is_shared() {
             return Ok(());

@@ -9,14 +9,14 @@ const VERBS: &str = "abort alter analyse analyze begin call checkpoint close clu
 const MODIFIERS: &str =
     "or replace temp temporary unlogged global local unique recursive constraint trusted procedural";
 
-/// The object types. A name comes before any other name that is a prefix of it.
+/// The object types. The first match wins, so `operator class` must come before `operator`.
 const OBJECTS: &str = "access method,aggregate,cast,collation,conversion,database,default privileges,domain,\
     event trigger,extension,foreign data wrapper,foreign table,function,group,index,language,large object,\
     materialized view,operator class,operator family,operator,owned,policy,procedure,publication,role,routine,rule,\
     schema,sequence,server,statistics,subscription,system,table,tablespace,text search configuration,\
     text search dictionary,text search parser,text search template,transform,trigger,type,user mapping,user,view";
 
-/// The kind of a statement's record.
+/// How the audit log classifies a statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     Ddl,
@@ -76,7 +76,7 @@ pub(super) struct Changes {
     found: Vec<&'static str>,
     /// The last token, if it may begin such a command.
     verb: Option<&'static str>,
-    /// After the previous token, a word such as UPDATE is a name or part of a clause, not a command.
+    /// The previous token shows that the next word, even if it is UPDATE or DELETE, is a name or part of a clause.
     is_in_clause: bool,
 }
 

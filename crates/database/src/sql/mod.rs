@@ -91,7 +91,7 @@ fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> V
 /// The list that is being written at one depth of brackets.
 #[derive(Default)]
 struct List {
-    /// The length of the text, and the count of names, before the current item and its comma.
+    /// The length of the statement's text before the current item and its comma.
     start: usize,
     names: usize,
     /// How many items in a row had only values.
@@ -228,8 +228,8 @@ pub fn visible(c: char) -> char {
     }
 }
 
-/// The name that a token written by `pg_dump` represents. Its case is kept, because case distinguishes a name from a
-/// keyword.
+/// The name that a token written by `pg_dump` represents. Its case is kept, because `pg_dump` writes keywords in upper
+/// case and unquoted names in lower case.
 pub(crate) fn written_name(token: Token<'_>) -> Option<String> {
     match token.class {
         Class::Word => Some(token.text.to_owned()),
@@ -238,7 +238,7 @@ pub(crate) fn written_name(token: Token<'_>) -> Option<String> {
     }
 }
 
-/// Only such tokens are ever shown.
+/// Whether a token is a keyword, a name or a symbol. Only such tokens are ever shown.
 fn is_code(class: Class) -> bool {
     matches!(class, Class::Word | Class::QuotedName | Class::Symbol)
 }
@@ -249,7 +249,7 @@ fn tokens(text: &str, escapes: bool) -> impl Iterator<Item = (Class, Range<usize
     (lexer.standard_strings, lexer.whole_values) = (!escapes, true);
     std::iter::from_fn(move || {
         let token = lexer.next()?;
-        // A quoted name is looked up without its prefix, so the prefix becomes tokens of its own.
+        // Split the `U&` prefix off a quoted name, so that the name can be looked up without it.
         if let [b'u' | b'U', b'&', b'"', ..] = token.text.as_bytes() {
             lexer.position = token.start + 1;
             return Some((Class::Word, token.start..lexer.position));

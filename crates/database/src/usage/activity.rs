@@ -52,7 +52,8 @@ const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
 const NOT_PROVIDED: &str = "at the provider, add pg_stat_statements to shared_preload_libraries, \
     and run CREATE EXTENSION pg_stat_statements in the database postgres";
 
-/// NULL if the session has begun another statement.
+/// Cancels or terminates a session. Returns NULL, and does nothing, if the session has begun another statement since
+/// `$6`.
 const SIGNAL: &str = "
     SELECT CASE WHEN $6::bigint IS NOT NULL AND (extract(epoch FROM query_start) * 1000000)::bigint IS DISTINCT FROM $6 THEN NULL
         WHEN $4 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) ELSE false END
@@ -142,7 +143,7 @@ async fn statements(
     let rows: Vec<(String, i64, f64, f64, i64)> =
         sqlx::query_as(sqlx::AssertSqlSafe(query)).bind(tenant.as_str()).fetch_all(server).await?;
     let statements = rows.into_iter().map(|(text, calls, total_ms, max_ms, rows)| StatementStatistics {
-        // PostgreSQL leaves comments in, and sometimes literals.
+        // Redact the text, because `pg_stat_statements` keeps comments and sometimes literals.
         statement: redact(&text),
         calls: unsigned(calls),
         total_ms,

@@ -1,5 +1,5 @@
--- Refuses the inserts and updates of the tenant's own and personal logins. Migrations still run, and so does what a delete causes through
--- foreign keys and triggers.
+-- Refuses inserts and updates by the application's logins and by personal logins. Migrations still run. So do writes
+-- that a delete causes through foreign keys or triggers.
 CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_trigger_depth() = 1 AND session_user ~ '^t_[0-9a-f]{12}_(a|b|rw[0-9a-f]{12})$' THEN
@@ -8,5 +8,5 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
--- This owner shows in the shared catalog pg_shdepend, so one query finds all blocked databases.
+-- Objects of this owner are listed in the shared catalog pg_shdepend, so one query finds all blocked databases.
 ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO {owner}

@@ -6,7 +6,7 @@ DO $reeve$ BEGIN
         ALTER FUNCTION pg_catalog.reeve_refuse_growth() SET SCHEMA _reeve_agent;
         ALTER FUNCTION _reeve_agent.reeve_refuse_growth() RENAME TO quota_refuse_growth;
     ELSE
-        -- An agent of 0.2 was the primary again after the conversion.
+        -- Both functions exist: an agent of release 0.2 became the primary again after an earlier conversion.
         DROP FUNCTION pg_catalog.reeve_refuse_growth() CASCADE;
     END IF;
 END $reeve$

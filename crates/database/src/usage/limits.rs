@@ -61,7 +61,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
             let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
             server.execute_ending_blockers("postgres", &statements).await
         }
-        // A writer that does not commit soon is ended. It may be the one that fills the disk.
+        // A writer that holds up the block is terminated, because it may be the one that is filling the disk.
         Change::Block => {
             let block = BLOCK.replace("{owner}", server.owner_role());
             let triggers =
@@ -71,7 +71,8 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server.in_one_transaction(database, &[define_function(&allow)]).await {
-                // The tenant owns a schema with the agent's name, so only release 0.2 can have blocked it.
+                // The tenant has its own schema `_reeve_agent`, so this release cannot have blocked it. Any block is
+                // from release 0.2.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
                     return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }

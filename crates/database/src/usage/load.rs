@@ -105,8 +105,8 @@ fn rates(before: Option<&(Instant, Database)>, now: Instant, database: &mut Data
         return Load::default();
     };
     let (before, counters) = (before.counters, &mut database.counters);
-    // A statement that has just ended is neither running nor counted yet. Prometheus would read that dip as a counter
-    // reset.
+    // Never let a counter decrease. A statement that has just ended is briefly neither running nor counted, and
+    // Prometheus would read that dip as a counter reset.
     counters.query_ms = counters.query_ms.max(before.query_ms);
     counters.read_bytes = counters.read_bytes.max(before.read_bytes);
     let rate = |is: u64, was: u64| is.saturating_sub(was) as f64 / (now - *at).as_secs_f64();

@@ -1,7 +1,7 @@
 -- One row for each tenant's database. Sessions count only if they are of the tenant's own roles.
 SELECT d.datname::text, d.oid::bigint AS oid,
     pg_stat_get_db_xact_commit(d.oid) + pg_stat_get_db_xact_rollback(d.oid) AS transactions,
-    -- PostgreSQL adds a statement's time only when it ends.
+    -- Add the time of running statements, which PostgreSQL counts only when they end.
     (pg_stat_get_db_active_time(d.oid) + coalesce(a.running_ms, 0))::bigint AS query_ms,
     (pg_stat_get_db_blocks_fetched(d.oid) - pg_stat_get_db_blocks_hit(d.oid)) * current_setting('block_size')::bigint AS read_bytes,
     pg_stat_get_db_temp_bytes(d.oid) AS temp_bytes,

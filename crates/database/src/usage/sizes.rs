@@ -64,7 +64,8 @@ impl Sizes {
 
 /// How long a measurement stays good.
 fn pause(then: &Database, now: &Database, load: &Load, has_quota: bool) -> Duration {
-    // The counters do not include an open transaction's writes yet, and vacuum shrinks files without writing rows.
+    // An open transaction counts as writing, because the counters do not include its writes yet. A blocked database is
+    // measured every round, because vacuum can shrink it without writing rows.
     let is_written = now.counters.rows_written != then.counters.rows_written || load.oldest_transaction_s > 0;
     let is_used = is_written || now.counters.transactions != then.counters.transactions;
     if load.growth_blocked || (has_quota && is_written) {

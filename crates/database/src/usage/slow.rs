@@ -9,8 +9,8 @@ use super::unsigned;
 use crate::error::Error;
 use crate::server::Server;
 
-/// The statements of tenants' services that have run for `$1` milliseconds. An idle session shows its last statement
-/// too, but not how long that took: a driver's ping also moves `state_change`.
+/// The active statements of tenants' services that have run for `$1` milliseconds. Idle sessions are left out. They
+/// show their last statement, but its duration is unknown, because a driver's ping also moves `state_change`.
 const RUNNING: &str = "
     SELECT datname::text, pid, (extract(epoch FROM query_start) * 1000000)::bigint,
         (extract(epoch FROM now() - query_start) * 1000)::bigint, coalesce(wait_event_type = 'Lock', false),

@@ -9,10 +9,10 @@ use super::unsigned;
 use crate::error::Error;
 
 const TABLES: &str = include_str!("tables.sql");
-/// A table may be locked after the query has looked for locks.
+/// Short timeouts, because a table may become locked after the query has checked for locks.
 const LIMITS: &str = "SET lock_timeout = '50ms'; SET statement_timeout = '800ms'";
-/// The total time for both attempts. It is short because the same response carries the sessions, which matter more than
-/// the tables.
+/// The total time for the exact query and its fallback to estimates. It is short because the same response carries the
+/// sessions, which matter more than the tables.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 pub(super) const CATALOG_TIMED_OUT: &str = "the database's catalog was not read in time";
 

@@ -89,7 +89,7 @@ async fn a_backup_with_large_objects_moves_between_an_own_and_a_shared_server() 
     for (source, target) in [(&own, &shared), (&shared, &own)] {
         let (mut tenant, mut moved) = (source.tenant_with_patient().await, target.tenant().await);
         source.migrate(&tenant, "V002__ward", schema).await.unwrap();
-        // On the shared server, the tenant can have them although its channel does not allow them.
+        // On the shared server, the tenant can create large objects although its channel does not allow them.
         (tenant.spec.large_objects, moved.spec.large_objects) = (source.is_superuser, target.is_superuser);
         database_settings::catch_up(&source.server, &tenant.spec).await.unwrap();
         let create = "SELECT lo_from_bytea(70000, 'scan')::text";

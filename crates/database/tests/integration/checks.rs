@@ -73,8 +73,8 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     before.put(&mut measured);
     assert_eq!(measured.connections, 1);
     run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'").await.unwrap();
-    // An account that cannot read passwords detects the change through the statistics, which an idle session flushes
-    // within 10 s.
+    // An account that cannot read passwords detects the change through the statistics. Force a flush, which an idle
+    // session would otherwise delay by up to 10 s.
     for statement in ["SELECT pg_stat_force_next_flush()::text", "SELECT ''"] {
         run(&mut session, statement).await.unwrap();
     }

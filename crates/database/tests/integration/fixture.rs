@@ -41,7 +41,7 @@ const HOST: &str = "127.0.0.1";
 pub enum Account {
     /// On a server of the agent's own.
     Superuser,
-    /// These two are on a shared server.
+    /// An account that is not a superuser, on a shared server.
     Ordinary,
     SharedSuperuser,
 }
@@ -95,8 +95,8 @@ impl Postgres {
         postgres
     }
 
-    /// Creates an account that connects over TLS. Its default settings imitate a provider's, and would end any session
-    /// that did not override them.
+    /// Creates an account that connects over TLS. Its default timeouts are so short that they end any session that does
+    /// not override them.
     pub async fn account(&self, name: &str, options: &str) -> Server {
         let password = random_password();
         self.as_operator(&format!(

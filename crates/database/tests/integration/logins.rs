@@ -32,7 +32,7 @@ pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     assert_eq!([is_noticed, !warning.contains("read_verifiers")], [postgres.is_superuser; 2]);
 
     roles::enable(server, &wanted).await.unwrap();
-    // Something depends on the role from here on.
+    // Make an object depend on the role, so that a plain DROP ROLE would fail.
     run(&mut session, "ALTER DEFAULT PRIVILEGES REVOKE USAGE ON TYPES FROM PUBLIC").await.unwrap();
     expiring::disable(server, &wanted.role, 0).await.unwrap();
     assert!(run(&mut session, INSERT).await.is_err());

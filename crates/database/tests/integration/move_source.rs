@@ -135,7 +135,7 @@ async fn every_table_is_published_without_a_failed_write_and_put_back(postgres: 
     assert_eq!(refused.unwrap_err().code(), "PUBLICATION");
     assert_eq!(publication::publishers(&postgres.server).await.unwrap()[0].0, *id);
 
-    // The slot is in use, and a table has another name.
+    // Removal must work while the slot is in use, and after a table was renamed.
     run(&mut owner, "ALTER TABLE keyless RENAME TO keyless2").await.unwrap();
     for _ in 0..2 {
         publication::remove(&source).await.unwrap();
@@ -231,7 +231,7 @@ async fn a_locked_table_is_waited_for_without_blocking_the_tenant(postgres: &Pos
     let (mut owner, progress) = (as_owner(postgres, &tenant).await, Progress::default());
     run(&mut long, "BEGIN; INSERT INTO keyless VALUES (9)").await.unwrap();
     let working = async {
-        // A request that stayed in the lock's queue would make these writes time out.
+        // These writes would time out if the move's lock request stayed in the queue.
         run(&mut owner, "SET lock_timeout = '5s'").await.unwrap();
         let began = Instant::now();
         while !progress.report().note.contains("public.keyless") || began.elapsed() < Duration::from_secs(2) {

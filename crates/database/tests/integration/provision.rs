@@ -33,13 +33,13 @@ pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(po
         run(&mut session, "SELECT lo_create(0)::text").await.unwrap();
     }
 
-    // Neither an open session nor another tenant's grant keeps it from being dropped.
+    // Neither an open session nor another tenant's grant may keep the tenant from being dropped.
     let other = neighbour.database();
     let grant = format!(
         "CREATE SCHEMA ward; CREATE TABLE ward.bed (); DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;"
     );
     postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
-    // Nor does a privilege granted by a role that has since lost access to the schema.
+    // Also add a privilege whose grantor has since lost access to the schema. It must not block the drop either.
     let passed_on = format!(
         "GRANT USAGE ON SCHEMA ward TO {other}_a; GRANT SELECT ON ward.bed TO {other}_a WITH GRANT OPTION; \
          SET ROLE {other}_a; GRANT SELECT ON ward.bed TO {id}_b; RESET ROLE; REVOKE USAGE ON SCHEMA ward FROM {other}_a, {other}"

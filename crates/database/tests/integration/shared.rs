@@ -1,4 +1,5 @@
-//! What only a shared server has: marks, a second cluster, admission by `CONNECT`, and the acting agent's lock.
+//! Tests for shared servers: marker roles, a second cluster, admission by `CONNECT`, and the lock that only one agent
+//! may hold.
 
 use std::collections::BTreeMap;
 
@@ -148,7 +149,7 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
 
     assert!(admission::set(server, id, false).await.unwrap());
     assert!(!admission::set(server, id, false).await.unwrap());
-    // None of these admits the tenant, and none needs it to be admitted.
+    // None of these operations admits the tenant, and all of them work while it is not admitted.
     let mut admin = server.control(live).await.unwrap();
     let statements = reader::setup(server, &mut admin, id, false).await.unwrap();
     server.in_one_transaction(live, &statements.unwrap()).await.unwrap();
@@ -263,7 +264,8 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     assert_eq!(code(lock.check().await), NOT_PRIMARY);
     assert!(provision::exists(&first.observer(), id).await.unwrap());
 
-    // A restarted agent has the same epoch. Its earlier lock is dropped last.
+    // A restarted agent takes the lock with the same epoch. Dropping its earlier `Lock` afterwards must not release the
+    // new one.
     let third = agent().await;
     let earlier = Lock::take(&third, 6).await.unwrap();
     assert!(second_lock.check().await.is_err());

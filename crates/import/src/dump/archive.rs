@@ -43,7 +43,8 @@ pub(super) fn copy_custom(
             writer.end()?;
         }
     }
-    // `pg_dump > FILE` may append a second table of contents. A failed pg_dump or gzip shows only at the end.
+    // Read to the end. `pg_dump > FILE` may append a second table of contents, and a failure of pg_dump or gzip is
+    // reported only at the end of the stream.
     io::copy(&mut source.reader, &mut io::sink()).map(drop)
 }
 
@@ -57,8 +58,8 @@ pub(super) fn copy_files(
     for entry in entries.iter().filter(|entry| entry.has_data) {
         if entry.kind != "BLOBS" {
             writer.begin(ROWS_BLOCK, entry.id)?;
-            // Detect a truncated file: it has no recorded length, but pg_dump ends INSERT statements with two empty
-            // lines.
+            // A file has no recorded length. To detect truncation, rely on pg_dump ending its INSERT statements with
+            // two empty lines.
             let empty_lines = copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
             if entry.copy.is_empty() && empty_lines < 2 {
                 return Err(incomplete(entry));
@@ -67,7 +68,8 @@ pub(super) fn copy_files(
         }
         let copied = large_objects.get_or_insert(0);
         writer.begin(LARGE_OBJECTS_BLOCK, entry.id)?;
-        // Try both names, because the entry in a tar archive names a file that pg_dump never writes.
+        // Try both possible names of the list. The entry's own file name cannot be used: in a tar archive, it names a
+        // file that pg_dump never writes.
         let lists = [format!("blobs_{}.toc", entry.id), "blobs.toc".to_owned()];
         let list = files.open(&lists[0]).or_else(|_| files.open(&lists[1]))?;
         for line in list.lines() {
@@ -96,7 +98,7 @@ fn incomplete(entry: &Entry) -> io::Error {
     invalid(format!("the rows of table {} are incomplete; make the dump again", entry.qualified_name()))
 }
 
-/// Returns the number of empty lines at the end, outside quotes.
+/// Copies one table's rows, converted to UTF-8. Returns the number of empty lines at the end, outside quotes.
 ///
 /// No encoding has a line feed inside a character, so each line is converted by itself.
 fn copy_rows(

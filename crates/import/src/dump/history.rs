@@ -1,4 +1,5 @@
-//! Reads a dump's migration history ahead of its other rows, so that the agent can check it before it loads them.
+//! Reads a dump's migration history before its other rows, so that the agent can check the history before loading the
+//! rest.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +45,8 @@ impl Dump {
     }
 }
 
-/// Reads the rows of the same tables from another archive, keyed by the entry ids of `tables`.
+/// Reads the rows of `tables` from a second archive of the same database. The result is keyed by the entry ids in
+/// `tables`.
 fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, Vec<u8>>> {
     let Rows::Custom(toc, reader) = other.rows else {
         return Ok(BTreeMap::new());

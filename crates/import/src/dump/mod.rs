@@ -41,7 +41,7 @@ use self::writer::{ROWS_BLOCK, Writer};
 pub struct Dump {
     entries: Vec<Entry>,
     rows: Rows,
-    /// The rows of its migration history by entry, if they were read ahead.
+    /// The rows of the migration history tables, by entry id. Empty unless they were read ahead.
     history: BTreeMap<i64, Vec<u8>>,
 }
 
@@ -129,8 +129,8 @@ impl Dump {
         self.write_rows_of(None, out)
     }
 
-    /// Reads the whole dump, and returns an archive in which only the history table has rows: `table`, or a tool's
-    /// default.
+    /// Reads the whole dump, and returns an archive in which only the migration history table has rows. That table is
+    /// named `table`, or has the default name of a migration tool.
     pub fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
         let histories = history::history_entries(&self.entries, table);
         let mut archive = Vec::new();
@@ -139,7 +139,7 @@ impl Dump {
     }
 
     fn write_rows_of(self, only: Option<Vec<i64>>, out: &mut dyn Write) -> io::Result<()> {
-        // A materialized view's query may fail on empty tables.
+        // When rows are left out, do not refresh materialized views. Their queries may fail on empty tables.
         let listed =
             self.entries.iter().filter(|entry| only.is_none() || entry.kind != "MATERIALIZED VIEW DATA");
         toc::write(out, &listed.cloned().collect::<Vec<_>>())?;

@@ -23,7 +23,7 @@ pub enum OpenError {
 
 impl Dump {
     /// Reads the definitions and the migration history. `from` is a path, `-` for standard input, or a `postgresql://`
-    /// URL, which is dumped in `snapshot` if there is one.
+    /// URL. For a URL, `pg_dump` is run, and uses `snapshot` if one is given.
     pub fn open(
         from: &str,
         snapshot: Option<&str>,

@@ -194,7 +194,8 @@ impl Converter<'_, '_> {
         let mut entry = match (heading, kind) {
             (Some(heading), _) => heading,
             (None, kind) => {
-                // Append to the previous entry a statement such as ALTER TABLE ... CLUSTER ON, which follows its index.
+                // A statement such as ALTER TABLE ... CLUSTER ON only changes an earlier definition. Append it to the
+                // previous entry.
                 let is_open =
                     |last: &&mut Entry| !last.has_data && KINDS.iter().all(|(_, kind)| last.kind != *kind);
                 if let (None, Some(last)) = (&kind, self.entries.last_mut().filter(is_open)) {

@@ -22,14 +22,14 @@ pub(super) enum Item {
 
 pub(super) struct Script {
     reader: Reader,
-    /// Lines end with CR LF, because a program or a transfer converted them. Unknown before the first line.
+    /// Whether lines end with CR LF, because a program or a transfer converted them. `None` before the first line.
     has_crlf: Option<bool>,
     raw: Vec<u8>,
     /// What has been read and not returned yet.
     text: String,
     is_valid: bool,
     lines_read: u64,
-    /// Where the last item began.
+    /// The line on which the last item began.
     pub(super) line: u64,
     pub(super) encoding: Encoding,
     /// The file began with a byte order mark, so an editor has converted it to Unicode, whatever encoding it declares.
@@ -84,7 +84,7 @@ impl Script {
         if !self.read_line()? {
             return Err(self.error("the rows of this COPY have no end; check that the file is complete"));
         }
-        // pg_dump escapes the carriage returns that are data.
+        // A raw carriage return belongs to the line ending, because pg_dump escapes those in the data.
         if self.raw.ends_with(b"\r\n") {
             self.raw.remove(self.raw.len() - 2);
         }
@@ -178,7 +178,7 @@ impl Script {
 struct Nesting {
     has_begun: bool,
     parentheses: usize,
-    /// `BEGIN ATOMIC`, and each `CASE` inside it.
+    /// The number of open blocks: `BEGIN ATOMIC`, and each `CASE` inside it.
     blocks: usize,
     follows_begin: bool,
     /// After a dot or `AS`, a column may be called "end" or "case".
@@ -250,7 +250,7 @@ impl<'a> Words<'a> {
         token.map(Token::value).unwrap_or_default()
     }
 
-    /// The schema, if it is given, and the name that begin at a position.
+    /// Parses the name at a position, and returns its schema, if it has one, and the bare name.
     pub(super) fn name(&self, at: usize) -> (Option<String>, String) {
         match self.has_at(at + 1, ".") {
             true => (Some(self.value(at)), self.value(at + 2)),

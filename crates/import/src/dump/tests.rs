@@ -139,7 +139,7 @@ fn a_plain_dump_is_the_same_however_it_was_saved() {
 fn a_dump_that_was_cut_anywhere_is_refused() {
     for name in ["9.6.sql", "9.6.dump", "18.tar.gz"] {
         let whole = bytes(name);
-        // Only comments follow the last of a plain dump's statements.
+        // Stop 10 bytes short of the end. A plain dump ends with comments, so a cut there loses nothing.
         for length in (0..whole.len() - 10).step_by(53) {
             assert!(written(open(&whole[..length], None)).is_err(), "{name} cut at {length}");
         }

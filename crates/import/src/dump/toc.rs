@@ -100,7 +100,8 @@ fn decode(raw: &pg_dump::Entry, encoding: Encoding) -> io::Result<Entry> {
     entry.tablespace = text(&raw.tablespace, &place)?;
     entry.owner = text(&raw.owner, &place)?;
     entry.file = text(&raw.file, &place)?;
-    // Since pg_dump 17 this lists OIDs, where earlier versions have statements.
+    // Since pg_dump 17, this entry lists the OIDs of large objects. Convert it to the statements that earlier versions
+    // wrote.
     if entry.kind == "BLOB METADATA" {
         let oids = entry.definition.lines().map(|oid| oid.parse().map_err(|_| damaged()));
         let create = |oid: u32| format!("SELECT pg_catalog.lo_create('{oid}');\n");

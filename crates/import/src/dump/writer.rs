@@ -14,8 +14,8 @@ const TABLES_NAMED_MAX: usize = 20;
 pub(super) struct Writer<'a> {
     out: &'a mut dyn Write,
     chunk: Vec<u8>,
-    /// The tables with invalid rows. After the first, nothing more is written, and the dump is only searched for
-    /// others.
+    /// The tables with invalid rows. Once there is one, nothing more is written. The rest of the dump is still read, to
+    /// find the others.
     invalid: Vec<InvalidRows>,
     /// The rows of the entries that are kept here instead of being written.
     aside: BTreeMap<i64, Vec<u8>>,

@@ -23,8 +23,10 @@ const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_sett
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
 /// The sessions in the database `$1` that could write. It selects each session's role, whether that role is a
-/// superuser, and whether the importing role may see the session's transaction and end it. Autovacuum has no role.
-/// Other slots' WAL senders keep running, and deliver the last changes.
+/// superuser, and whether the importing role may see the session's transaction and end it.
+///
+/// The join on the role leaves out autovacuum, which has none. The WAL senders of replication slots are left out too,
+/// so that they keep running and deliver the last changes.
 const SESSIONS: &str = "SELECT pid, quote_ident(r.rolname), r.rolsuper, backend_type IS NOT NULL, \
         me.rolsuper OR NOT r.rolsuper AND (pg_has_role(r.oid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')) \
     FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid JOIN pg_roles me ON me.rolname = current_user \
@@ -101,8 +103,8 @@ impl<'a> Closer<'a> {
         );
         sqlx::raw_sql(ours(close)).execute(&mut *session).await?;
 
-        // Wait only for logins already in progress. Later ones are refused, and reconnecting clients would prolong the
-        // wait for ever.
+        // Wait only for the logins that are already in progress. Later logins will be refused anyway, and clients that
+        // keep reconnecting would make the wait endless.
         let (began, mut starting) = (Instant::now(), logging_in(&mut session, database).await?);
         loop {
             let mut others = backends(&mut session, database).await?;
@@ -180,7 +182,7 @@ async fn obstacle(session: &mut PgConnection, database: &str) -> Result<Option<S
             "the end of session {pid} of role {role}, which the importing role may not end"
         )));
     }
-    // A prepared transaction could be committed after the copy is complete.
+    // A prepared transaction could be committed after the copy is complete, and the copy would miss its writes.
     let is_prepared: bool = sqlx::query_scalar(PREPARED).bind(database).fetch_one(session).await?;
     Ok(is_prepared.then(|| "the end of a prepared transaction".to_owned()))
 }

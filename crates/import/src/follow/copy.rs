@@ -118,7 +118,7 @@ impl<'a> Run<'a> {
         let history = history.map_err(failed)?;
         self.publish().await?;
         let (start, dump, order) = self.begin_dump(loader).await?;
-        // From here on, `pg_dump` has its own locks.
+        // `pg_dump` has locked the tables by now, so the session that locked them for it can be closed.
         let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
@@ -206,8 +206,9 @@ impl<'a> Run<'a> {
         Err(FollowError::Locked { attempts: SNAPSHOT_ATTEMPTS })
     }
 
-    /// Returns only if `pg_dump` is blocked by a statement, such as TRUNCATE, that waits for the session `locks`.
-    /// PostgreSQL cannot detect this deadlock, because it does not know that `locks` waits for `pg_dump`.
+    /// Returns only on a deadlock: `pg_dump` waits for a statement, such as TRUNCATE, that waits for the session
+    /// `locks`. PostgreSQL cannot detect it, because it does not know that `locks` stays open until `pg_dump` has its
+    /// own locks.
     async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), FollowError> {
         let pid: i32 =
             sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
@@ -245,8 +246,8 @@ impl<'a> Run<'a> {
                 }
                 check_running(operation)?;
                 let open = operation.steps.iter().position(|step| step.state() == v1::step::State::Open);
-                // This step's duration depends on the materialized views. An agent that reports its progress also
-                // detects a stall.
+                // `FinishCopy` refreshes materialized views, so it may take long. Do not count it as stalled while the
+                // agent reports progress, because that agent detects a stall itself.
                 let is_finishing = is_open(operation, Goal::FinishCopy) && operation.progress.is_some();
                 if seen.replace(open) != Some(open) || is_finishing {
                     advanced = Instant::now();
@@ -284,7 +285,7 @@ impl<'a> Run<'a> {
             return Err(FollowError::RetainedWal(retained));
         }
         history.check(&mut session).await.map_err(failed)?;
-        // The follower makes these checks later. Making them during the load stops a doomed import early.
+        // The follower runs the same checks, but only after the load. Running them now stops a doomed import early.
         if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
             slot::check(source, &mut session, lsn).await.map_err(failed)?;
             publication::check(source, &mut session).await.map_err(failed)?;

@@ -4,7 +4,8 @@
 //! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
 //!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
 //! ```
-//! The slot is temporary, so a command that is killed cannot fill the source's disk. It cannot be resumed either.
+//! The slot is temporary, so a killed import cannot fill the source's disk with WAL. For the same reason, an import
+//! cannot be resumed.
 //!
 //! A caller opens the [`Foreign`] database, checks its [`Needs`], and awaits [`Run::copy`]. The caller must then await
 //! [`Run::conclude`], even if the copy failed or its future was dropped.
@@ -42,7 +43,7 @@ pub struct Options {
     pub is_switch_manual: bool,
     pub max_pause: Option<Duration>,
     pub transaction_wait: Option<Duration>,
-    /// The import gives up if the source keeps more bytes of WAL than this for it.
+    /// The import gives up if its slot makes the source retain more than this many bytes of WAL.
     pub max_retained_wal: u64,
     pub accept_differences: bool,
 }
@@ -64,7 +65,7 @@ pub trait Caller: Sync {
     /// Returns the operation once it has ended, however long that takes.
     fn wait<'a>(&'a self, id: &'a str) -> Call<'a, v1::Operation>;
 
-    /// Asks the registry to undo an operation. Only the operation's state shows whether it does.
+    /// Asks the registry to undo an operation. Check the operation's state to see whether the request took effect.
     fn cancel<'a>(&'a self, id: &'a str, reason: &'a str) -> LocalBoxFuture<'a, ()>;
 
     /// Connects to the agent that listens at these addresses.

@@ -87,7 +87,8 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     ));
     let has_pg_dump = PgDump::major().is_some_and(|major| major >= foreign.major);
     needs.push(need(has_pg_dump, format!("pg_dump {} or later on this machine", foreign.major), INSTALL));
-    // Try a replication connection only once the other needs are met, or its error would repeat them.
+    // Try a replication connection only once the other needs are met. Otherwise its error would report the same problem
+    // again.
     if needs.iter().all(|need| need.remedy.is_none()) {
         let login = foreign.source.replication().await.err();
         let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -20,8 +20,8 @@ const OLDEST_MAJOR: i32 = 13;
 const MARKER: &str = "reeve.import";
 const PROBE: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     coalesce(current_setting('reeve.import', true), '') = 'on'";
-/// The lock is released with its session, which distinguishes a running import from a killed one. The keys spell "reev"
-/// and "impo".
+/// Takes the import's lock. A killed import loses the lock with its session, so a held lock means that an import is
+/// running. The keys spell "reev" and "impo".
 const LOCK: &str = "SELECT pg_try_advisory_lock(1919247734, 1768779887)";
 const END_OTHERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() \
     AND usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()";
@@ -100,7 +100,7 @@ impl Foreign {
         let mut session = self.session.lock().await;
         if session.ping().await.is_err() {
             *session = self.source.admin().await?;
-            // The lock ended with the session, and another import may have begun since.
+            // The lock was released with the old session. Take it again, because another import may have begun since.
             if !sqlx::query_scalar::<_, bool>(LOCK).fetch_one(&mut *session).await? {
                 return Err(Error::retry("PUBLICATION", "an import of this database holds its lock"));
             }

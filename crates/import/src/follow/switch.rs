@@ -15,8 +15,8 @@ use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
 
-/// The source is closed only if the registry's permission is this recent, since activating the tenant needs the
-/// registry.
+/// The source is closed only if the registry gave its permission this recently. Activating the tenant needs the
+/// registry, so closing the source is pointless while the registry is unreachable.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The latest permission, and when the registry gave it.
@@ -63,7 +63,7 @@ impl Switch for ImportSwitch<'_> {
 
     async fn close(&mut self, own_pids: &[i32]) -> Result<(), Error> {
         let Run { closer, foreign, caller, options, .. } = self.run;
-        // It is printed even with --quiet: a command that is killed from here on leaves the source closed.
+        // Print this even with --quiet. If the command is killed from here on, the user has to reopen the source.
         caller.notice(&format!(
             "closing the source. To reopen it, unless {} becomes active, run in the database {}:\n  {}",
             options.slug, closer.outside, closer.reopening

@@ -24,7 +24,7 @@ const USED: [(&str, &str); 11] = [
     ("sslkey", "PGSSLKEY"),
     ("channel_binding", "PGCHANNELBINDING"),
 ];
-/// These change neither where a session goes nor how it is protected.
+/// Parameters that are ignored, because they affect neither where a session connects nor how it is protected.
 const IGNORED: [&str; 10] = [
     "application_name",
     "fallback_application_name",

@@ -15,7 +15,8 @@ const BATCH: usize = 500;
 const PIECE_BYTES: i32 = 1 << 20;
 
 const ALL: &str = "SELECT oid::bigint FROM pg_largeobject_metadata";
-/// Every write makes new versions of the pages that it changes. This is quicker than reading the contents.
+/// A version for each large object, from the `xmin` of its pages. Every write changes it, and it is quicker to get than
+/// a hash of the contents.
 const VERSIONS: &str = "SELECT m.oid::bigint, hashtextextended(concat(m.xmin, ' ', ( \
         SELECT sum(hashtextextended(concat(pageno, ' ', p.xmin), 0)) FROM pg_largeobject p WHERE loid = m.oid)), 0) \
     FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::bigint[]::oid[])";
@@ -33,13 +34,13 @@ const EMPTY: &str =
 const REMOVE: &str =
     "SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata WHERE oid = ANY ($1::bigint[]::oid[])";
 
-/// By OID.
+/// Large objects' versions or hashes, by OID.
 type Versions = BTreeMap<i64, i64>;
 
 pub(super) struct LargeObjects {
     /// The target's large objects, each with the source version that it is known to match.
     of_target: BTreeMap<i64, Option<i64>>,
-    /// The query for versions. Without the privilege to read the pages, the hash is the version.
+    /// The query for versions: [`VERSIONS`], or [`HASHES`] if the session may not read `pg_largeobject`.
     versions: &'static str,
     /// The role of all of the tenant's logins, quoted. `None`: the tenant may not have large objects on the target.
     owner: Option<String>,

@@ -1,8 +1,9 @@
 //! Copies what logical decoding does not carry: sequences, unlogged tables, extensions' configuration tables,
 //! materialized views and large objects.
 //!
-//! [`Remainder::copy`] runs before each attempt at the switch, and again in the pause. It writes only what differs, and
-//! reads that back. Each part is committed by itself, so a copy that is cut short can be repeated.
+//! [`Remainder::copy`] runs before each attempt at the switch, and again while the clients are paused. It writes only
+//! what differs, and verifies it by reading it back. Each part is committed separately, so an interrupted run can be
+//! repeated.
 
 mod large_objects;
 mod rows;
@@ -93,7 +94,7 @@ impl Remainder {
             let copied = rows::copy_table(sides, applier, table).await;
             copied.map_err(|error| error.of(format!("cannot copy table {table}")))?;
         }
-        // Read before the rows, so that a refresh in between is found the next time.
+        // Read the versions before the rows, so that the next run detects a refresh that happens in between.
         let versions = rows::view_versions(sides, &self.tables.views).await?;
         for (view, version) in self.tables.views.iter().zip(versions) {
             if self.views.get(&view.oid) == Some(&version) {
@@ -114,7 +115,7 @@ impl Remainder {
         copied.map_err(|error| error.of("cannot copy sequences"))
     }
 
-    /// What the last [`Remainder::copy`] has verified.
+    /// Report lines that state what the last [`Remainder::copy`] verified.
     pub(super) fn proof(&self) -> Vec<String> {
         let tables = &self.tables;
         let counts = [

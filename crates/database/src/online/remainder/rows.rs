@@ -18,7 +18,8 @@ const VIEW_VERSIONS: &str = "SELECT concat(c.xmin, ' ', c.relfilenode) \
     FROM unnest($1::bigint[]) WITH ORDINALITY AS view (id, place) LEFT JOIN pg_class c ON c.oid = id::oid ORDER BY place";
 const IS_POPULATED: &str = "SELECT relispopulated FROM pg_class WHERE oid = $1::text::regclass";
 
-/// Nothing in PostgreSQL shows reliably that such a table has changed, so it is read each time.
+/// Copies an unlogged or configuration table if it differs. PostgreSQL has no reliable sign that such a table has
+/// changed, so it is hashed on both sides each time.
 pub(super) async fn copy_table(sides: &mut Sides, applier: &mut Applier, table: &Table) -> Result<(), Error> {
     let (name, condition) = (table.quoted(), &table.condition);
     let read = match condition.is_empty() {
@@ -46,8 +47,10 @@ pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<
     Ok(query.fetch_all(&mut sides.source).await?)
 }
 
-/// Stages the view's rows, unless the target's view has them. Returns false if it was refreshed there instead, because
-/// reading it could run the tenant's code as the dump role.
+/// Copies a materialized view's rows to a staging table, unless the target's view already has them.
+///
+/// If reading the source's view could run the tenant's code as the dump role, the target's view is refreshed instead.
+/// Returns false if that refresh computed rows, which are then unverified.
 pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &Table) -> Result<bool, Error> {
     let (name, read) = (view.quoted(), select(view, &view.quoted()));
     let relation =

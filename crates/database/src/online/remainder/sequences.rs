@@ -37,7 +37,8 @@ pub(super) async fn copy(sides: &mut Sides, applier: &mut Applier, sequences: &[
     Ok(())
 }
 
-/// `pg_sequences` does not show the value of one that was never called, or was set with `setval(…, false)`.
+/// Reads each sequence directly. `pg_sequences` would show NULL for one that was never called, or was set with
+/// `setval(…, false)`.
 async fn read(session: &mut PgConnection, names: &[String]) -> Result<Vec<(i64, bool)>, Error> {
     let mut script = String::new();
     for name in names {

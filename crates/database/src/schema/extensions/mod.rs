@@ -160,7 +160,8 @@ async fn create(
     statements.extend([SET_ASIDE.replace("$schema", &literal(schema)), create, PUT_BACK.to_owned()]);
     // Several statements in one message are one transaction.
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n"))).execute(session).await;
-    // Providers let their administrators create some of these extensions, so only the attempt shows whether it works.
+    // An account that is not a superuser still tries, because some providers let it create these extensions. If that
+    // fails, the message explains why.
     let what = match server.capabilities().has(Capability::UntrustedExtensions) {
         true => what,
         false => {

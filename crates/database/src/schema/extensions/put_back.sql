@@ -22,11 +22,12 @@ BEGIN
         UNION ALL
         SELECT format('DROP SCHEMA %s', oid::regnamespace) FROM aside
         UNION ALL
-        -- No tenant may call anything as the superuser.
+        -- Turn off SECURITY DEFINER, or a tenant could run the extension's functions as the superuser.
         SELECT format('ALTER ROUTINE %s SECURITY INVOKER', f.oid::regprocedure)
         FROM pg_proc f JOIN members ON (classid, objid) = (f.tableoid, f.oid) WHERE prosecdef AND pg_has_role(proowner, 'USAGE')
         UNION ALL
-        -- Migrations fill its configuration tables. pg_partman also reads a view of its own.
+        -- Let migrations fill the extension's configuration tables. Views are included because pg_partman reads one of
+        -- its own.
         SELECT format('GRANT %s ON %s TO %I', CASE relkind WHEN 'r' THEN 'SELECT, INSERT, UPDATE, DELETE' WHEN 'S' THEN 'ALL'
             ELSE 'SELECT' END, c.oid::regclass, tenant || '_ddl')
         FROM pg_class c JOIN members ON (classid, objid) = (c.tableoid, c.oid)

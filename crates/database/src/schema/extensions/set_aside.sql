@@ -1,8 +1,8 @@
 -- Runs before the superuser creates an extension, in the same transaction.
 --
--- An extension's script resolves names in its schema, where a function or an operator of the tenant's could be the
--- closer match, and would run as the superuser. So those are in another schema until the script has ended. Other
--- sessions never see that, because all of this is one transaction.
+-- An extension's script resolves names in the extension's schema. A tenant's function or operator there could be the
+-- closer match, and would then run as the superuser. So this moves the tenant's functions and operators to another
+-- schema until the script has ended. Other sessions never see the move, because all of this is one transaction.
 SELECT set_config('reeve.schema', $schema, true), set_config('reeve.extensions', ARRAY(SELECT oid FROM pg_extension)::text, true);
 DO $reeve$
 DECLARE
@@ -10,8 +10,9 @@ DECLARE
     writers text[];
     one record;
 BEGIN
-    -- No routine can be created from here on. A transaction that has created one already must end first.
-    -- Only a superuser can take this lock. For any other account, the provider decides how the script runs.
+    -- Block the creation of routines, then wait for the tenant's open transactions, which may have created one already.
+    -- Only a superuser can take this lock. With any other account, the provider is responsible for running the script
+    -- safely.
     IF has_table_privilege('pg_proc', 'UPDATE') THEN
         LOCK TABLE pg_proc, pg_operator IN SHARE ROW EXCLUSIVE MODE;
     END IF;

@@ -1,4 +1,5 @@
--- Does what default privileges cannot, after a file has run. It never grants what a file has revoked.
+-- Runs after a migration file, and adjusts the privileges that default privileges cannot express. It never grants what
+-- a file has revoked.
 DO $reeve$
 DECLARE
     app text := left(current_database(), 14);
@@ -8,7 +9,8 @@ DECLARE
     lacks text[] := ARRAY($owner_lacks);
     change text;
 BEGIN
-    -- Files that were written for a single role revoke from CURRENT_USER what the application must not do.
+    -- Files written for a single database role restrict the application by revoking from CURRENT_USER. Mirror such
+    -- changes of the owner role's privileges on the application's role.
     IF is_automatic AND NOT (lacks @> lacked AND lacks <@ lacked) THEN
         FOREACH change IN ARRAY lacks || lacked LOOP
             BEGIN
@@ -29,7 +31,7 @@ BEGIN
     END IF;
 
     FOR change IN
-        -- The application only reads the histories.
+        -- The application may only read the migration history tables.
         SELECT format('REVOKE ALL ON %1$s FROM %2$I; GRANT SELECT ON %1$s TO %2$I; GRANT USAGE ON SCHEMA %3$s TO %2$I',
             c.oid::regclass, app, c.relnamespace::regnamespace)
         FROM pg_class c
@@ -37,7 +39,7 @@ BEGIN
             AND (c.relnamespace = '_reeve'::regnamespace OR c.oid = ANY ($history))
             AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT'))
         UNION ALL
-        -- A partition must not be a way around what its table withholds, or around its policies.
+        -- The application must not use a partition to bypass the privileges or the policies of the partitioned table.
         SELECT format('REVOKE %s ON %s FROM %I', p, inhrelid::regclass, app)
         FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS p
         WHERE is_automatic AND c.relowner = current_user::regrole AND c.relkind IN ('r', 'p')

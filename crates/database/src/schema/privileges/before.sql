@@ -7,11 +7,13 @@ DECLARE
     is_stated boolean := wanted ->> 'grants' = 'stated';
     one record;
 BEGIN
-    -- Grants and policies may still name the reader after the role map has stopped doing so.
+    -- Keep the reader option once it is set. Grants and policies may still name the reader after the role map no longer
+    -- does.
     IF state -> 'reader' = 'true' THEN wanted := wanted || '{"reader": true}'; END IF;
     IF state @> wanted THEN RETURN; END IF;
     IF state IS NULL THEN
-        -- The database is new, imported, or of a release that granted everything after each file.
+        -- No options are recorded: the database is new, imported, or from a release that granted everything after each
+        -- file.
         FOR one IN SELECT target, string_agg(privilege, ', ') AS privileges FROM ($missing) AS m
             WHERE pg_has_role(owner, 'USAGE') GROUP BY target
         LOOP
@@ -28,13 +30,15 @@ BEGIN
         EXECUTE format('ALTER DEFAULT PRIVILEGES '
             || CASE WHEN is_stated THEN 'REVOKE %s ON %s FROM %I' ELSE 'GRANT %s ON %s TO %I' END, one.privileges, one.kind, app);
         IF one.kind = 'FUNCTIONS' AND is_stated THEN
-            -- PostgreSQL's own default, for which the files were written.
+            -- Restore PostgreSQL's own default, which files with explicit grants assume.
             ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO PUBLIC;
         ELSIF one.kind = 'FUNCTIONS' THEN
             ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
         END IF;
     END LOOP;
-    -- What is listed here is not taken from the application by after.sql, until an operator chooses the channel's grants.
+    -- after.sql mirrors only the owner's revocations that are not yet in owner_lacks. With default grants, list the
+    -- existing ones here, so that the application keeps those privileges until an operator chooses the channel's
+    -- grants.
     EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', wanted || jsonb_build_object('owner_lacks', CASE
         WHEN state -> 'grants' = wanted -> 'grants' THEN state -> 'owner_lacks'
         WHEN wanted ->> 'grants' = 'default' THEN to_jsonb(ARRAY($owner_lacks))

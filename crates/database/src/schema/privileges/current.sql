@@ -1,4 +1,4 @@
--- For each object, the statements that give its namesake in another database the privileges that it has here.
+-- For each object, the statements that copy its privileges to the object of the same name in another database.
 WITH schemas AS (
     SELECT tableoid, oid, nspname, nspowner, nspacl FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')

@@ -1,8 +1,9 @@
 -- Lets the tenant's logins refresh materialized views.
 --
--- PostgreSQL 17 has a privilege for that. Before 17 only the owner may refresh, so a view is given to the logins' group
--- role, unless that would change what a refresh does: the group cannot create the temporary tables that CONCURRENTLY
--- needs (a view with a unique index), and row-level security applies to it. The function works for every view.
+-- PostgreSQL 17 has the privilege MAINTAIN for that. Before 17 only the owner may refresh, so the logins' group role is
+-- made the owner. There are two exceptions, because a refresh would then behave differently. One is a view with a
+-- unique index: the group cannot create the temporary tables that CONCURRENTLY needs. The other is a database with
+-- row-level security, which would apply to the group. _reeve.refresh_materialized_view works in every case.
 DO $reeve$
 DECLARE
     logins name := left(current_database(), 14);
@@ -15,7 +16,7 @@ BEGIN
         FROM pg_class c WHERE c.relkind = 'm' AND pg_has_role(c.relowner, 'USAGE')
     LOOP
         IF NOT has_table_privilege(logins, matview.name, 'SELECT') THEN
-            -- A file has revoked that. As the owner, the logins could grant it to themselves again.
+            -- A file has revoked SELECT. Take ownership back too, or the logins could grant SELECT to themselves again.
             IF matview.owner = logins THEN
                 EXECUTE format('ALTER MATERIALIZED VIEW %1$s OWNER TO CURRENT_USER; GRANT ALL ON %1$s TO CURRENT_USER', matview.name);
             END IF;

@@ -1,7 +1,8 @@
 //! Gives the tenant's logins their privileges on what migrations make.
 //!
-//! They come from default privileges, at the moment an object is created, so whatever a file revokes stays revoked. The
-//! comment on schema `_reeve` holds, as JSON, the options that are in force. It is part of every backup.
+//! The privileges come from default privileges, which apply only when an object is created. So whatever a file revokes
+//! stays revoked. The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is
+//! included in every backup.
 
 pub(crate) mod reader;
 
@@ -73,7 +74,8 @@ pub async fn prepare(
     let before = filled(BEFORE, setup)
         .replace("$wanted", &wanted)
         .replace("$missing", &missing(&Ident::of(tenant), setup));
-    // A policy locks its table, and the tenant's queries would queue behind that.
+    // Use a short lock timeout. Creating a policy locks its table, and the tenant's queries would queue behind the
+    // wait.
     run(session, format!("SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}", grant_statements(setup)))
         .await
 }
@@ -88,12 +90,12 @@ pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<
     server.execute_ending_blockers("postgres", &statements).await
 }
 
-/// Does what default privileges cannot, after files have run.
+/// After files have run, adjusts the privileges that default privileges cannot express.
 pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Error> {
     run(session, grant_statements(setup)).await
 }
 
-/// The same as SQL, for a transaction that is open.
+/// The SQL of [`grant`], to run in an open transaction.
 pub fn grant_statements(setup: &Setup) -> String {
     let mut sql =
         format!("{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}", filled(AFTER, setup), reader::grant_statement());
@@ -140,7 +142,8 @@ pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, 
     Ok([clear_defaults()].into_iter().chain(statements).collect())
 }
 
-/// SQL for any tenant's database that revokes the privileges which the application lacks in this tenant's database.
+/// Finds the privileges that the application lacks in this tenant's database. Returns SQL that withholds the same
+/// privileges in any other tenant's database.
 pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String, Error> {
     let missing = missing(&Ident::of(tenant), &reeve_schema::Layout::Numbered.into());
     let query = format!(

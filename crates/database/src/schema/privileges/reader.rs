@@ -1,4 +1,4 @@
-//! The privileges of a tenant's reader role, which follow its migrations.
+//! Keeps the privileges of a tenant's reader role up to date as migrations change the schema.
 
 use super::STATE;
 

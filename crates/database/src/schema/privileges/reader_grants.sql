@@ -1,14 +1,19 @@
--- The statements that let a tenant's reader role read what its application can, and nothing more. None if it has no such role.
--- A SECURITY DEFINER function runs with its owner's privileges, and so do those that an aggregate calls.
--- Volatile ones are withheld. So are others that name a volatile function, unless a row policy or a view needs them.
--- Where the channel maps a role name to the reader, its files alone say which schemas and tables that reads.
+-- The statements that let a tenant's reader role read what its application can, and nothing more. There are none if the
+-- tenant has no reader role.
+--
+-- SECURITY DEFINER functions run with their owner's privileges, so they could write. The reader gets no volatile one,
+-- and no aggregate that calls a volatile one. It gets one that mentions a volatile function only if a row policy or a
+-- view needs it.
+--
+-- If the channel maps a role name to the reader, only the migration files decide which schemas and tables it can read.
 WITH schemas AS (
     SELECT oid, nspname, nspowner, nspacl, reader, app, $state -> 'reader' IS DISTINCT FROM 'true' AS follows_app
     FROM pg_namespace, CAST(to_regrole(left(current_database(), 14) || '_read') AS oid) AS reader,
         CAST(to_regrole(left(current_database(), 14)) AS oid) AS app
     WHERE reader IS NOT NULL AND nspname <> 'information_schema' AND NOT starts_with(nspname, 'pg_')
 ), restricted AS (
-    -- A restrictive policy for the application would not hold the reader back.
+    -- The tables with a restrictive policy for the application. The reader gets no access, because that policy would
+    -- not apply to it.
     SELECT polrelid FROM pg_policy
     WHERE NOT polpermissive AND polcmd IN ('r', '*') AND to_regrole(left(current_database(), 14)) = ANY (polroles)
 ), routines AS (

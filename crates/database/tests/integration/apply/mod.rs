@@ -47,7 +47,7 @@ struct Pair {
     /// The superuser's sessions.
     source: PgConnection,
     copy: PgConnection,
-    /// Of the copy's login.
+    /// The connection options of the move's temporary login.
     options: PgConnectOptions,
 }
 
@@ -328,7 +328,8 @@ async fn only_a_complete_copy_is_finished_and_nothing_of_the_move_stays(postgres
         (SELECT tgenabled FROM pg_trigger WHERE tgname = 'refuse'), \
         (SELECT count(*) FROM pg_constraint WHERE conname = 'cache_n_check'), to_regrole(current_database()))";
     assert_eq!(run(&mut pair.copy, state).await.unwrap(), ["-1 1 ind A 1"]);
-    // A failover of the target leaves the same state if it loses everything after the load.
+    // The login is now gone, as it would be if a failover of the target lost everything after the restore. Such a copy
+    // is refused.
     let refused = finish::prepare(&side, None, &progress).await.unwrap_err();
     assert_eq!(refused.code(), position::INCOMPLETE);
 }

@@ -111,7 +111,7 @@ pub struct DatabaseSize {
     pub dead_rows: u64,
 }
 
-/// Sizes, and how much waits to be vacuumed, by PostgreSQL's own statistics.
+/// The database's size and its numbers of live and dead rows, from PostgreSQL's own statistics.
 pub async fn size_of(server: &Server, tenant: &TenantId) -> Result<DatabaseSize, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'").execute(&mut session).await?;

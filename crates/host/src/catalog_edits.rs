@@ -1,4 +1,4 @@
-//! The only edits of PostgreSQL's catalogs. They need a superuser.
+//! The only three direct edits that Reeve makes to PostgreSQL's catalogs. They need a superuser.
 //!
 //! A restore uses two of them to keep the backup's values in generated columns and materialized views. These edits
 //! last only while the rows are loaded into a side database; decision 0032 has the reasons. The third undoes an edit

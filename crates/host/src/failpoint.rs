@@ -11,7 +11,7 @@ pub enum Failpoint {
     Before,
     /// The agent has saved a password's checksum, and PostgreSQL does not have the password yet.
     WrittenDown,
-    /// PostgreSQL has the password, and no login has tested it.
+    /// PostgreSQL has the password, and no login has tested it yet.
     Set,
     /// A backup is written and not committed, or a side database is loaded and not verified.
     Midway,

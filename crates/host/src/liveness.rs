@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_busy_server_does_not_count_as_refusing() {
-        let result = |code| CheckResult::failed(&Error::retry(code, "as a test has it"));
+        let result = |code| CheckResult::failed(&Error::retry(code, "test error"));
         assert_eq!(result("53300"), Silent, "too many connections");
         assert_eq!(result("57014"), Silent, "the statement took too long");
         assert_eq!(result("57P03"), Refused, "starting or stopping");

@@ -5,10 +5,10 @@
 //! logins to the instance, including the agent's.
 //!
 //! ```text
-//! titles: a lock wait ────► a reserved session queries the holders of catalog locks ─────┬─► terminated, disconnected
-//!                        └► no answer, and logins blocked  ─► likeliest by title ────────┘
+//! a process title shows a lock wait ─┬► a reserved session finds who holds catalog locks ────┬─► terminate
+//!                                    └► no answer, and logins blocked ─► guess from titles ──┘
 //! ```
-//! A role that repeats the command is terminated as soon as its process title shows it.
+//! If the same role runs the same command again, its session is terminated as soon as its process title shows that.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -35,7 +35,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// Sessions that hold or await a catalog lock that blocks writers. Nothing that a tenant may do takes one.
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
-/// Commands with which an operator locks catalogs. No tenant is at fault then.
+/// Commands with which an operator may lock catalogs. While a superuser runs one, no tenant is suspected.
 const OPERATOR_COMMANDS: [&str; 5] = ["LOCK TABLE", "VACUUM", "CLUSTER", "REINDEX", "idle in transaction"];
 
 /// Process titles by pid.
@@ -213,7 +213,11 @@ mod tests {
         for command in ["SELECT", "UPDATE waiting", "CREATE INDEX", "CREATE RULE waiting"] {
             let before = titles(&all);
             all.push(tenants(command));
-            assert_eq!(likeliest(&before, &titles(&all), false), NO_PIDS, "new since the last poll");
+            assert_eq!(
+                likeliest(&before, &titles(&all), false),
+                NO_PIDS,
+                "a session that is new since the last poll is spared"
+            );
             assert_eq!(ended(&all), [all.len() as i32 - 1], "{command}");
         }
     }
@@ -235,12 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn waiting_logins_may_have_taken_the_last_connections() {
+    fn a_login_waiting_at_startup_counts_as_blocked_only_on_a_full_server() {
         let connecting = |how| [tenants("CREATE RULE waiting"), tenants(how)];
         assert_eq!(ended(&connecting("authentication waiting")), [0]);
         let all = titles(&connecting("startup waiting"));
         assert_eq!(likeliest(&all, &all, true), [0]);
-        assert_eq!(likeliest(&all, &all, false), NO_PIDS, "may only be waiting for its own database");
+        assert_eq!(
+            likeliest(&all, &all, false),
+            NO_PIDS,
+            "the login may only be waiting for its own database"
+        );
     }
 
     #[test]

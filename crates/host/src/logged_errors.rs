@@ -62,8 +62,10 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
         [r#""error_severity":"ERROR""#, r#""error_severity":"FATAL""#].map(memchr::memmem::Finder::new);
     while (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)? > 0 {
         let is_wanted = first_ms.is_none() || marks.iter().any(|mark| mark.find(&bytes).is_some());
-        let parse =
-            || Line::parse(&bytes).or_else(|| Line::parse_start(&bytes, "it is too long to be shown".into()));
+        let parse = || {
+            Line::parse(&bytes)
+                .or_else(|| Line::parse_start(&bytes, "the message is too long to be shown".into()))
+        };
         if let Some(line) = is_wanted.then(parse).flatten() {
             first_ms.get_or_insert(line.time_ms);
             // A client that has not logged in may claim any name.

@@ -8,7 +8,7 @@ pub(crate) const IGNORE_LEASE: &str = "ignore_lease";
 pub(crate) const ASYNC_COMMITS: &str = "async_commits";
 /// Certificate renewal panics.
 pub const PANIC_IN_RENEWAL: &str = "panic_in_renewal";
-/// Certificate renewal returns.
+/// The certificate renewal task returns, although it should run forever.
 pub const RETURN_IN_RENEWAL: &str = "return_in_renewal";
 /// The first attempt of an operation's first step panics.
 pub const PANIC_IN_STEP: &str = "panic_in_step";

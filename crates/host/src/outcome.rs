@@ -24,7 +24,7 @@ impl Proof {
         Proof { lines: vec![line.into()], ..Proof::default() }
     }
 
-    /// Adds what the operation's result shows as warnings.
+    /// Adds lines that the operation's result shows as warnings.
     pub fn with_warnings(mut self, warnings: &[String]) -> Proof {
         let prefix = reeve_domain::machine::frozen_text::WARNING;
         let lines = warnings.iter().map(|warning| format!("{prefix}{warning}"));

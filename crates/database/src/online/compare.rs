@@ -104,7 +104,7 @@ pub(super) async fn run<S: Switch>(
     let mut proof = Vec::new();
     match (differences.all(), accepts_differences) {
         ([], _) => proof.push(format!(
-            "at one position, {definitions} definitions and {rows} rows in {} tables are the source's",
+            "at one WAL position, {definitions} definitions and {rows} rows in {} tables match the source",
             listed - pairs.len()
         )),
         (all, true) => {
@@ -141,7 +141,7 @@ pub(super) async fn execute(session: &mut PgConnection, sql: impl Into<String>) 
     login::run(session, sql.into()).await
 }
 
-/// Adds the rows that a `COPY` sends.
+/// Adds the rows that a `COPY` sends to `sum`.
 pub(super) async fn hash(
     session: &mut PgConnection,
     copy: &str,
@@ -290,7 +290,7 @@ async fn compare_rows(
             continue;
         };
         if found.count != expected.count {
-            let what = format!("has {} rows, and the source {}", found.count, expected.count);
+            let what = format!("has {} rows, but the source has {}", found.count, expected.count);
             differences.add(&pair.source.label(), what);
         } else if found != expected {
             differences.add(&pair.source.label(), "has rows that differ from the source's");

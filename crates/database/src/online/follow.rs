@@ -28,7 +28,7 @@ use crate::progress::Progress;
 
 /// [`run`] fails if errors keep occurring for this long.
 const RECONNECT_FOR: Duration = Duration::from_secs(120);
-/// An error that follows this long a time without errors restarts the [`RECONNECT_FOR`] period.
+/// After this long without errors, the next error starts a new [`RECONNECT_FOR`] period.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 
 const READ_ONLY: &str = "25006";

@@ -6,7 +6,7 @@ use super::source::Source;
 use super::tables::HAS_LARGE_OBJECTS;
 use crate::error::Error;
 
-/// The source's extensions, except the named ones, which a load does not need on the target.
+/// The source's extensions, except those in `$1` and two that a load does not need on the target.
 const OTHER_EXTENSIONS: &str = "SELECT extname::text FROM pg_catalog.pg_extension \
     WHERE extname::text <> ALL ($1) AND extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY 1";
 

@@ -100,7 +100,8 @@ pub async fn create(
     server.execute_ending_blockers("postgres", &[set_password(side, verifier)]).await
 }
 
-/// A session of the login. It reads values as the source's decoder writes them, and no timeout of the database ends it.
+/// Opens a session of the login. It parses values in the format that the source's decoder writes, and the database's
+/// timeouts do not apply to it.
 pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, Error> {
     let own = [
         ("role", "none"),

@@ -101,8 +101,8 @@ fn describe_identities(candidates: &[Candidate], plan: &mut MovePlan) {
     let keyless = candidates.iter().filter(|one| one.former.is_some());
     if let Some(names) = names(keyless.map(|one| one.table.to_string()).collect()) {
         plan.notes.push(format!(
-            "tables without a usable key get REPLICA IDENTITY FULL meanwhile, and their updates and deletes are slow to \
-             apply: {names}"
+            "tables without a usable key get REPLICA IDENTITY FULL during the copy, and their updates and deletes are \
+             slow to apply: {names}"
         ));
     }
 }

@@ -67,8 +67,8 @@ pub struct Slot {
     pub limit_bytes: Option<u64>,
 }
 
-/// Creates the move's slot, in place of that of an earlier attempt. PostgreSQL first waits for all open transactions
-/// that have written, in any database.
+/// Creates the move's slot, replacing any slot from an earlier attempt. PostgreSQL first waits for all open
+/// transactions that have written, in any database.
 pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> {
     remove(source).await?;
     let name = source.checked_name()?;

@@ -108,7 +108,7 @@ impl Source {
         }
     }
 
-    /// A replication connection for this move's publication. It writes values as for change streams.
+    /// A replication connection for this move's publication. It formats values in the same way as a change stream.
     pub async fn replication(&self) -> Result<Connection, Error> {
         let mut connection = match &self.place {
             Place::Tenant(server, tenant) => Connection::as_account(server, tenant.as_str()).await?,

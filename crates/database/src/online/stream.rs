@@ -11,7 +11,7 @@ use super::slot::GAP;
 use crate::cdc::connection::{Connection, ROW_BYTES_MAX, Received};
 use crate::error::Error;
 
-/// As a limit: apply everything that comes.
+/// The limit with which every transaction is applied.
 pub(super) const NO_LIMIT: u64 = u64::MAX;
 
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
@@ -227,7 +227,8 @@ impl Kind {
 
 fn row_too_large() -> Error {
     let why = format!(
-        "a row that is larger than {} MiB as text was written during the copy; start again when none is, or copy offline",
+        "a row that is larger than {} MiB as text was written during the copy; \
+         start again when no such rows are being written, or copy offline",
         ROW_BYTES_MAX >> 20
     );
     Error::permanent("ROW_TOO_LARGE", why)

@@ -22,7 +22,7 @@ use crate::error::Error;
 
 /// How long clients get to notice the hold. A session that was active this recently may be between two statements.
 const NOTICE: Duration = Duration::from_millis(100);
-/// How long clients that ignore the hold are waited for, once the earlier transactions have ended.
+/// How long to wait for clients that ignore the hold, once the transactions from before the hold have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
 /// An attempt begins once a catch-up round takes no longer than a threshold. These are its initial and its maximum
 /// value. Each round that is too slow raises the threshold.
@@ -286,7 +286,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
 
     /// Returns whether the source is closed and the target has all of its data. If not, `doing` has the reason.
     async fn close_and_copy(&mut self) -> Result<bool, Error> {
-        self.now_waits_for("the hold of the clients");
+        self.now_waits_for("the clients to pause");
         if !self.monitor.reporter.switch.hold(true).await? || !self.wait_for_transactions().await? {
             return Ok(false);
         }
@@ -298,7 +298,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
             self.doing = prepared;
             return Ok(false);
         }
-        self.now_waits_for("the check of the schema");
+        self.now_waits_for("the schema check");
         publication::check(self.monitor.source, &mut self.monitor.admin).await?;
 
         self.now_waits_for("the last changes");
@@ -380,7 +380,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
             }
         }
         if let Err(error) = switch.hold(false).await {
-            warn!(%error, "the hold could not be ended, and expires instead");
+            warn!(%error, "cannot release the clients; they resume when the hold expires");
         }
         // Make the error permanent: a retry would continue the move while the tenant stays locked out.
         reopened.map_err(|error| error.of("the source is still closed").for_good())

@@ -1,4 +1,4 @@
-//! Gives a tenant's database the settings that the registry has for it, and large objects if its channel allows them.
+//! Applies the registry's settings to a tenant's database, and enables large objects if its channel allows them.
 //!
 //! The comment on the tenant's `_ddl` role lists the applied settings, one per line. A tenant cannot change that
 //! comment. The isolation check accepts exactly the listed settings, and its repair restores them.

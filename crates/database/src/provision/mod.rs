@@ -142,7 +142,7 @@ pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) 
     if tenant.large_objects {
         database_settings::require_large_objects(server)?;
     }
-    // A few more than both logins together, for migrations and maintenance.
+    // The sum of both logins' limits, plus a few connections for migrations and maintenance.
     let limit = tenant.connection_limit * 2 + 5;
     let locale = locale::options(server, &tenant.locale).await?;
     Ok(format!(

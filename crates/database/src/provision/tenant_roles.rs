@@ -72,8 +72,8 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
-            // If no database refers to the roles now, keep the last attempt's list: those may grant to them again at
-            // any moment.
+            // If no database refers to the roles now, keep the last attempt's list, because the tenants of those
+            // databases may grant privileges to the roles again at any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
             // Only the last database is safe from new grants, because the roles are dropped in its transaction. So put

@@ -18,7 +18,7 @@ const JOIN: &str = "DO $reeve$ DECLARE one name; BEGIN FOR one IN SELECT rolname
         AND oid NOT IN (SELECT roleid FROM pg_auth_members WHERE member = to_regrole('$tenant_dump')::oid) \
     LOOP EXECUTE format('GRANT %I TO $tenant_dump', one); END LOOP; END $reeve$";
 
-/// Creates it if it is missing, and lets it log in to the database.
+/// Creates the dump login if it is missing, and lets it log in to the database.
 pub(super) async fn admit(server: &Server, database: &str) -> Result<(), Error> {
     let (Some(tenant), Some(password)) = (tenant_of(database), server.dump_password(database)) else {
         return Err(Error::permanent("BAD_ORDER", format!("{database} is not a tenant's database")));

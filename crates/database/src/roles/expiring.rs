@@ -12,7 +12,7 @@ const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A statement that lets the role log in until `until`. PostgreSQL enforces that time, even while the agent is down.
-/// Open sessions outlast it.
+/// Sessions that are already open continue after that time.
 pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
     format!(
         "ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL {}",

@@ -1,4 +1,4 @@
-//! The tenant's migration role, which can log in only while the tenant's files run.
+//! The tenant's migration role, which can log in only while the tenant's migrations run.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;

@@ -74,7 +74,8 @@ pub async fn settle(
         };
         if !unmatched.is_empty() {
             let why = format!(
-                "no table matches {} of the channel's audited tables; push with --audit-tables and the present names",
+                "no table matches {} in the channel's list of audited tables; push with --audit-tables and the \
+                 current names",
                 unmatched.join(", ")
             );
             return Err(Error::permanent("UNUSABLE", why));
@@ -121,8 +122,8 @@ async fn warnings(server: &Server, session: &mut PgConnection) -> Result<Vec<Str
     let unseen = run(session, UNSEEN).await?;
     if !unseen.is_empty() {
         warnings.push(format!(
-            "pgaudit does not record what SECURITY DEFINER functions and foreign keys do to audited tables. {} may use \
-             them: {}",
+            "pgaudit does not record what SECURITY DEFINER functions and foreign keys do to audited tables. {} of \
+             these may access such tables: {}",
             unseen.len(),
             unseen[..unseen.len().min(NAMED_MAX)].join(", ")
         ));

@@ -13,7 +13,7 @@ use crate::identifiers::tenants_own;
 
 /// The migrations that a dump has.
 pub(crate) enum Found<'a> {
-    /// It came from Reeve, and has a ledger of its own.
+    /// The dump came from Reeve, and has a ledger of its own.
     Ledger(Ledger),
     Files {
         versions: BTreeSet<u32>,
@@ -163,8 +163,8 @@ async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec
 
 fn unknown(why: impl std::fmt::Display) -> Error {
     let message = format!(
-        "cannot tell which migrations the dump has: {why}. If it has exactly the channel's versions up to one, name \
-         that one with --schema-version"
+        "cannot tell which migrations the dump has: {why}. If it has exactly the channel's versions up to some \
+         version, name that version with --schema-version"
     );
     Error::permanent("SCHEMA_UNKNOWN", message)
 }

@@ -45,7 +45,7 @@ pub struct Checkpoint {
     pub version: u32,
     pub down: bool,
     pub path: String,
-    /// When the file started, since the Unix epoch; 0 until it is read back.
+    /// When the file started, since the Unix epoch; 0 until the checkpoint is read from the table.
     pub started_ms: i64,
     /// Units that are committed.
     pub done: usize,

@@ -1,4 +1,4 @@
-//! Applies one file to a database that is in use: with short lock waits, and so that no statement takes effect twice.
+//! Applies one file to a database that is in use. Lock waits are short, and no statement takes effect twice.
 //!
 //! A file that fits into one transaction is retried as a whole. Any other runs unit by unit, with a checkpoint after each.
 

@@ -78,8 +78,8 @@ impl Channel {
             })
     }
 
-    /// Prepares the files to run: arranges the callbacks, and lets `CREATE SCHEMA` fail for schemas that the agent
-    /// creates.
+    /// Prepares the files to run: arranges the callbacks, and tolerates a failed `CREATE SCHEMA` for a schema
+    /// that the agent creates.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // Prepare the baseline like any other version.

@@ -13,7 +13,7 @@ pub struct Pending<'a> {
     ledger_rows: String,
 }
 
-/// The files that give a database which has `applied` every version up to `target`, in their order.
+/// The files, in order, that take a database from the versions in `applied` to `target`.
 pub fn up_to<'a>(channel: &'a Channel, applied: &Versions, target: u32) -> Vec<Pending<'a>> {
     let baseline = channel.baseline.as_ref().filter(|baseline| {
         applied.highest() == 0 && baseline.versions.iter().all(|number| *number <= target)

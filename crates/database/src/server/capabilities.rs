@@ -75,7 +75,7 @@ impl Capability {
     /// A message that `what` needs this capability, and what provides it.
     pub fn needed_for(self, what: impl fmt::Display) -> String {
         let Description { name, needs, .. } = self.description();
-        format!("{what} needs the capability {name}, which takes {needs}")
+        format!("{what} needs the capability {name}, which requires {needs}")
     }
 
     /// The error of a feature that lacks it.
@@ -191,7 +191,8 @@ impl Capabilities {
         self.0[capability as usize]
     }
 
-    /// Fails with an error that names the capability, unless `what` can be done.
+    /// Fails unless the account has the capability. The error names the capability, and `what` as the feature that
+    /// needs it.
     pub fn require(self, capability: Capability, what: impl fmt::Display) -> Result<(), Error> {
         match self.has(capability) {
             true => Ok(()),

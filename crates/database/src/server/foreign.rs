@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_password_is_read_back_whatever_the_host_and_the_user() {
+    fn special_characters_in_a_password_survive_with_an_unusual_host_and_user() {
         for text in ["plain", "p%41 @:/?#'\\", "mật khẩu%"] {
             let options = PgConnectOptions::new_without_pgpass().host("::1").username("a@b/c");
             assert_eq!(password(&options.password(text)).unwrap().as_str(), text);

@@ -182,7 +182,7 @@ impl Server {
         SessionSettings::admin(self.connector().major, self.capabilities())
     }
 
-    /// The names from its catalogs, which messages and records may show.
+    /// The cached names from the server's catalogs. Messages and records may show these names.
     pub fn names(&self) -> &Names {
         &self.names
     }
@@ -276,7 +276,7 @@ impl Server {
         connect(&options).await
     }
 
-    /// Logs in as the tenant's migration role, with its one-job password.
+    /// Logs in as the tenant's migration role, with the temporary password of the current job.
     pub async fn as_migrator(&self, tenant: &TenantId, password: &str) -> Result<PgConnection, Error> {
         let settings = SessionSettings::migration(self.connector().major)
             // A notice may hold row data, and sqlx would write it to the agent's log.

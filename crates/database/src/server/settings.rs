@@ -138,7 +138,7 @@ impl SessionSettings {
         self
     }
 
-    /// The start of the options of a sqlx connection.
+    /// New sqlx connection options with these settings.
     pub fn connect_options(self) -> PgConnectOptions {
         self.added_to(PgConnectOptions::new_without_pgpass())
     }
@@ -148,7 +148,7 @@ impl SessionSettings {
         options.options(self.0)
     }
 
-    /// A statement that applies those of them that the server knows.
+    /// A statement that applies these settings, skipping any that the server does not know.
     pub(crate) fn statement(&self) -> String {
         let rows = self.0.iter().map(|(name, value)| format!("({}, {})", literal(name), literal(value)));
         format!(

@@ -33,7 +33,7 @@ const OWNER: &str = "ctl_owner";
 const OWN_CONTROL_ROLES: [&str; 6] =
     [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
 
-/// With the lock's session and the observer's, an idle agent holds at most four connections.
+/// The pool's size. Together with the lock's session and the observer's, an idle agent holds at most four connections.
 const IDLE_MAX: usize = 2;
 
 const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \

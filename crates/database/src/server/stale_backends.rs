@@ -20,7 +20,8 @@ const END: &str = "SELECT count(*) FROM (
 ) AS ended";
 
 impl Server {
-    /// Terminates them and waits until they are gone, so that they cannot change anything while a step runs.
+    /// Terminates the sessions of the agent's previous run and waits until they are gone, so that they cannot change
+    /// anything while a step runs.
     pub async fn end_former_sessions(&self) -> Result<(), Error> {
         let mut session = self.control("postgres").await?;
         let until = Instant::now() + TIMEOUT;

@@ -111,7 +111,7 @@ struct Builder {
     /// The last word was INSERT or MERGE.
     expects_into: bool,
     creates_table: bool,
-    /// The rest is the value of a setting, which needs no quotes.
+    /// The rest of the statement is a setting's value, which may be unquoted and so is hidden too.
     is_value: bool,
 }
 
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn backslashes_hide_no_statement_and_reveal_no_literal() {
+    fn ambiguous_backslashes_keep_every_statement_listed_and_every_literal_hidden() {
         for text in [r"SELECT 'a\'; DROP TABLE secret; --'", r"SELECT 'a\''; DROP TABLE secret; --'"] {
             let all = statements(text, true);
             let dropped = all.iter().find(|one| one.command.action == "DROP TABLE");

@@ -134,7 +134,7 @@ async fn statements(
         let what = "creating the extension pg_stat_statements in the database postgres";
         server.capabilities().require(Capability::UntrustedExtensions, what)?;
         if !is_primary {
-            return Ok(Err("this standby gets the view pg_stat_statements from its primary. Ask again"));
+            return Ok(Err("the view pg_stat_statements has not reached this standby yet. Ask again"));
         }
         server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
     }

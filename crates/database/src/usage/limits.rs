@@ -1,4 +1,4 @@
-//! Makes the primary's PostgreSQL match tenants' connection limits and quotas.
+//! Applies tenants' connection limits and quotas on the primary.
 
 use reeve_domain::TenantId;
 use reeve_domain::group::usage::Load;

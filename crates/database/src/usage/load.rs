@@ -38,7 +38,7 @@ pub struct Database {
     pub connection_limit: u32,
 }
 
-/// Remembers the last round.
+/// Takes samples, and keeps the previous one to compute rates.
 #[derive(Default)]
 pub struct Sampler {
     before: BTreeMap<TenantId, (Instant, Database)>,

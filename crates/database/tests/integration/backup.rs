@@ -75,7 +75,7 @@ pub async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
 }
 
 #[tokio::test]
-async fn a_backup_with_large_objects_moves_between_an_own_and_a_shared_server() {
+async fn a_backup_with_large_objects_moves_between_a_dedicated_and_a_shared_server() {
     let own = Postgres::start(Account::Superuser).await;
     let shared = Postgres::start(Account::Ordinary).await;
     let schema = "CREATE EXTENSION citext; CREATE SCHEMA ward; CREATE TYPE ward.state AS ENUM ('free');

@@ -8,9 +8,9 @@ use zeroize::Zeroizing;
 
 use crate::fixture::{ADMIN, Account, Postgres};
 
-as_both_accounts!(they_are_measured_from_the_server);
+as_both_accounts!(capabilities_are_measured_from_the_server);
 
-async fn they_are_measured_from_the_server(postgres: &Postgres) {
+async fn capabilities_are_measured_from_the_server(postgres: &Postgres) {
     let major = postgres.server.connector().major;
     if postgres.is_superuser {
         assert_eq!(postgres.server.capabilities(), Capabilities::of_superuser(major));

@@ -39,7 +39,7 @@ const HOST: &str = "127.0.0.1";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Account {
-    /// On a server of the agent's own.
+    /// On a server that the agent runs.
     Superuser,
     /// An account that is not a superuser, on a shared server.
     Ordinary,
@@ -131,7 +131,7 @@ impl Postgres {
         let warnings = provision::create_database(server, &spec, false).await.unwrap();
         if server.is_shared() {
             let is_changed = admission::set(server, &spec.id, true).await.unwrap();
-            assert!(is_changed, "a new database is closed");
+            assert!(is_changed, "a new database must refuse its tenant until the tenant is admitted");
         }
         Tenant { spec, password, verifier, warnings }
     }
@@ -215,7 +215,7 @@ impl Tenant {
 #[track_caller]
 pub fn assert_missing<T>(capability: Capability, result: Result<T, Error>) {
     let Err(error) = result else {
-        panic!("it succeeded without {capability}");
+        panic!("the call succeeded without the capability {capability}");
     };
     assert_eq!(error.code(), MISSING_CAPABILITY, "{error}");
     assert!(error.is_permanent() && error.to_string().contains(&capability.to_string()), "{error}");

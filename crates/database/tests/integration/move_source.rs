@@ -42,12 +42,12 @@ const IDENTITIES: &str = "SELECT string_agg(relreplident::text, '' ORDER BY reln
     WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' AND relpersistence = 'p'";
 
 as_both_accounts!(
-    every_table_is_published_without_a_failed_write_and_put_back,
+    publishing_every_table_fails_no_write_and_removal_restores_the_identities,
     ddl_changes_the_fingerprint_and_maintenance_does_not,
     a_locked_table_is_waited_for_without_blocking_the_tenant,
     a_slot_matches_its_snapshot_and_a_gap_is_found,
     a_truncate_between_the_snapshot_and_pg_dump_is_noticed,
-    a_change_stream_of_the_same_tenant_makes_no_update_fail,
+    updates_succeed_when_the_tenant_also_has_a_change_stream,
 );
 
 /// A tenant with this schema, its source, and a session of its tables' owner.
@@ -97,7 +97,7 @@ async fn changes(connection: &mut Connection, count: usize) -> String {
     tags
 }
 
-async fn every_table_is_published_without_a_failed_write_and_put_back(postgres: &Postgres) {
+async fn publishing_every_table_fails_no_write_and_removal_restores_the_identities(postgres: &Postgres) {
     let (tenant, source, mut owner) = prepare(postgres, SCHEMA).await;
     let listed = tables::list(&mut owner).await.unwrap();
     let names = |tables: &[tables::Table]| tables.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
@@ -346,7 +346,7 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
     assert_eq!(error.code(), slot::GAP);
 }
 
-async fn a_change_stream_of_the_same_tenant_makes_no_update_fail(postgres: &Postgres) {
+async fn updates_succeed_when_the_tenant_also_has_a_change_stream(postgres: &Postgres) {
     let (_tenant, source, mut owner) = prepare(postgres, SCHEMA).await;
     let (mut admin, all) = (source.admin().await.unwrap(), Selection::default());
     publication::create(&source, &Progress::default()).await.unwrap();

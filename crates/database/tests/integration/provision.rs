@@ -5,9 +5,9 @@ use reeve_database::provision::{self, database_settings, tenant_roles};
 
 use crate::fixture::{Postgres, refusal, run};
 
-as_both_accounts!(a_tenant_is_created_closed_to_others_and_dropped_without_a_trace);
+as_both_accounts!(a_new_tenant_is_isolated_and_can_be_dropped_completely);
 
-pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgres: &Postgres) {
+pub async fn a_new_tenant_is_isolated_and_can_be_dropped_completely(postgres: &Postgres) {
     let server = &postgres.server;
     provision::create_canary(server).await.unwrap();
     let (mut tenant, neighbour) = (postgres.tenant().await, postgres.tenant_with_patient().await);

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::fixture::{ADMIN, Account, CLUSTER, GROUP, Postgres, run, spec};
 use crate::logins::wanted;
 
-/// Everything about the roles and databases that `foreign_objects_are_never_changed` makes, and PostgreSQL's own.
+/// The state of the built-in databases, and of the objects that `foreign_objects_are_never_changed` creates.
 const FOREIGN_STATE: &str = "SELECT concat(datname, datdba, datacl, datallowconn, shobj_description(oid, 'pg_database')) \
         FROM pg_database WHERE datname ~ '^(postgres|template|t_00000000000[12])' \
     UNION ALL SELECT concat(r, shobj_description(oid, 'pg_authid'), ARRAY(SELECT member FROM pg_auth_members WHERE roleid = r.oid)) \
@@ -31,7 +31,7 @@ async fn a_superuser_does_everything_on_a_shared_server_and_changes_nothing_fore
     foreign_objects_are_never_changed(postgres).await;
     crate::logins::a_login_works_until_it_is_disabled(postgres).await;
     crate::logins::a_read_only_login_cannot_write(postgres).await;
-    crate::provision::a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgres).await;
+    crate::provision::a_new_tenant_is_isolated_and_can_be_dropped_completely(postgres).await;
     crate::migrations::files_are_applied_or_refused_with_the_reason(postgres).await;
     crate::backup::a_dump_loads_with_the_same_rows_and_definitions(postgres).await;
     crate::backup::row_security_never_hides_rows_from_a_dump(postgres).await;
@@ -314,7 +314,7 @@ async fn the_schema_public_is_taken_over_from_a_providers_role() {
 }
 
 #[tokio::test]
-async fn a_new_password_and_new_rights_reach_every_clone() {
+async fn a_new_password_and_new_rights_reach_every_clone_of_the_server_handle() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (server, clone) = (&postgres.server, postgres.server.observer());
     assert_eq!((server.provider(), server.sees_tls()), ("", true));

@@ -8,7 +8,7 @@ use crate::fixture::{Postgres, refusal, run};
 
 const INSERT: &str = "INSERT INTO patient (name) VALUES ('Mai')";
 
-as_both_accounts!(limits_and_quotas_are_applied, a_freeze_refuses_writes_and_finds_the_rest);
+as_both_accounts!(limits_and_quotas_are_applied, a_freeze_refuses_writes_and_detects_other_changes);
 
 async fn limits_and_quotas_are_applied(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
@@ -28,7 +28,7 @@ async fn limits_and_quotas_are_applied(postgres: &Postgres) {
     run(&mut session, INSERT).await.unwrap();
 }
 
-async fn a_freeze_refuses_writes_and_finds_the_rest(postgres: &Postgres) {
+async fn a_freeze_refuses_writes_and_detects_other_changes(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let Some(refuse_ddl) = postgres.needs(Capability::EventTriggers, freeze::refuse_ddl(server)) else {
         return;

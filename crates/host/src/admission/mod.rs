@@ -153,8 +153,8 @@ async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
 
 /// Ends sessions that are no longer admitted, after every change of the list and also periodically.
 ///
-/// A change alone is not enough. A client may finish logging in long after PostgreSQL checked the HBA rules, and a
-/// standby learns of a changed password only from the WAL.
+/// Sweeping only after a change would miss sessions. A client may finish logging in long after PostgreSQL checked the
+/// HBA rules, and a standby learns of a changed password only from the WAL.
 async fn sweep(host: Host, mut applied: watch::Receiver<Option<Applied>>) {
     let mut sweeper = SessionSweeper::default();
     loop {

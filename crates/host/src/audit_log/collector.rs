@@ -226,7 +226,8 @@ impl Collector {
         };
         let (has_new_owner, has_more) = (next.interpreter.learn_owners(&owners), batch.has_more);
         if std::mem::take(&mut next.was_lost) {
-            let detail = "the agent lost its position in PostgreSQL's log, and goes on at its end";
+            let detail =
+                "the agent lost its position in PostgreSQL's log, and continues from the end of the log";
             found.records.push(Problem::LogLost.record(detail));
         }
         names::learn_from(&auditing.names, batch.lines.iter().flatten());

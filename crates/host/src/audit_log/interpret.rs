@@ -473,8 +473,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             ..base.clone()
         };
         if statement.is_ambiguous {
-            record.detail =
-                "the log allows several readings; what differs between them is left out".to_owned();
+            record.detail = "the logged text is ambiguous; its ambiguous parts are left out".to_owned();
         }
         // Ignore tenant names in a tenant role's statement, or it could add records to another tenant's audit log.
         let mut tenants: BTreeSet<TenantId> = TenantId::parse(&base.tenant_id).into_iter().collect();

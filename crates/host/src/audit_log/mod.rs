@@ -191,7 +191,7 @@ pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
     TenantId::parse(id).ok().filter(|_| is_whole)
 }
 
-/// Whether it is a role of a migration or a restore, which runs only the SQL of files.
+/// Whether the role belongs to a migration or a restore. Such a role runs only SQL that comes from files.
 fn runs_files(role: &str) -> bool {
     tenant_of(role).is_some() && role.get(14..).is_some_and(|end| end == "_mig" || end.starts_with("_new_"))
 }

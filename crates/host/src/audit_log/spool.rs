@@ -74,7 +74,7 @@ impl Spool {
         Ok(bytes.and_then(|bytes| AuditSegment::decode(bytes.as_slice()).ok()))
     }
 
-    /// A file that cannot be removed is sent again after the agent's next start, which does no harm.
+    /// Removes a segment. If its file cannot be deleted, it is sent again after the next start, which does no harm.
     pub fn remove(&self, sequence: u64) {
         self.sizes.lock().remove(&sequence);
         let _ = fs::remove_file(self.path(sequence));

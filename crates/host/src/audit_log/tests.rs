@@ -387,7 +387,7 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
         ("FUNCTION CALL", ""),
     ];
     assert_eq!(found, expected);
-    assert!(records[3].detail.contains("several readings"));
+    assert!(records[3].detail.contains("the logged text is ambiguous"));
     assert!(records.iter().all(|one| one.person == "person/lan" && one.login_id == "l_0123456789ab"));
 }
 

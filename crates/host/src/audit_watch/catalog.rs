@@ -92,7 +92,7 @@ impl Comparison {
         if !self.differences.is_empty() {
             let now_ms: i64 = sqlx::query_scalar(NOW).fetch_one(&mut session).await?;
             self.until = Some((now_ms, Instant::now()));
-            // Log in, so that PostgreSQL writes a line after that time. The collector can then read past that time.
+            // Log in, so that PostgreSQL writes a line later than `now_ms`. The collector can then read past that time.
             host.server().control("postgres").await?;
         }
         host.server().release("postgres", session).await;

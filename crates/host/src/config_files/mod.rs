@@ -274,7 +274,7 @@ impl ConfigFiles {
         Ok(())
     }
 
-    /// Updates the settings for change streams without a restart, so they may show as pending.
+    /// Updates the settings for change streams. It does not restart PostgreSQL, so the settings may show as pending.
     /// Call it again after an error.
     pub(crate) async fn set_has_streams(&self, has_streams: bool) -> Result<(), Error> {
         if self.tuning.has_streams() == has_streams {
@@ -303,7 +303,7 @@ impl ConfigFiles {
         // A server that is down reads the file when it starts.
         let _ = self.postmaster.signal_reload();
         logical.reloads.fetch_add(1, Ordering::SeqCst);
-        info!(is_wanted, "wal_level = logical changes with PostgreSQL's next start");
+        info!(is_wanted, "the need for wal_level = logical has changed; PostgreSQL's next start applies it");
         Ok(())
     }
 }

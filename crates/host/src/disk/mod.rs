@@ -69,7 +69,7 @@ pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::
         Err(error) => {
             let aside = path.with_added_extension("damaged");
             fs::rename(path, &aside).map_err(failed)?;
-            warn!(path = %aside.display(), %error, "a state file is damaged; it was renamed, and is rebuilt");
+            warn!(path = %aside.display(), %error, "a state file is damaged; the agent renamed it and will rebuild it");
             Ok(None)
         }
     }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn files_with_one_stem_share_no_temporary_file_and_a_failure_leaves_none() {
+    fn each_write_has_its_own_temporary_file_and_removes_it_on_failure() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         std::thread::scope(|scope| {

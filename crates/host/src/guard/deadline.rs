@@ -20,7 +20,7 @@ pub(super) struct DeadlineFile {
     file: File,
     /// The format and the boot id.
     prefix: String,
-    /// A line from this boot has been read. Any other content is then damage, and not left from an earlier boot.
+    /// Set once a line from this boot has been read. From then on, unexpected content means that the file is damaged.
     has_line: AtomicBool,
 }
 

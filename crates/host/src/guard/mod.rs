@@ -91,7 +91,7 @@ impl Guard {
         Ok(Guard(shared))
     }
 
-    /// Sets the time by which PostgreSQL must be dead. Starting [`QUIT_BEFORE`] earlier, the guard stops every
+    /// Sets the time by which PostgreSQL must be dead. From [`QUIT_BEFORE`] before that time, the guard stops every
     /// `postgres` process in the data directory, including new ones. It does so until the deadline is moved or removed.
     pub fn arm(&self, deadline: Duration) -> io::Result<()> {
         self.set(Some(deadline))

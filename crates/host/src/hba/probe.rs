@@ -94,7 +94,7 @@ impl HbaProbe {
                 .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
         };
         let connector = tls_connector(self.ca.as_ref())
-            .map_err(|error| Error::permanent("TLS", format!("the root certificate: {error}")))?;
+            .map_err(|error| Error::permanent("TLS", format!("cannot load the root certificate: {error}")))?;
         self.send_startup(connector.connect(name, socket).await?).await
     }
 

@@ -211,7 +211,7 @@ impl HbaRules {
         // A member that has not been cloned yet has no data directory, and `configure` writes the file afterwards.
         if writer.is_write_due && self.path().exists() {
             self.installation.owner.file(&self.path(), self.text().as_bytes())?;
-            // It fails if PostgreSQL is down, which then reads the file when it starts.
+            // The signal fails if PostgreSQL is down. It then reads the file when it starts.
             let _ = self.postmaster.signal_reload();
         }
         writer.is_write_due = false;

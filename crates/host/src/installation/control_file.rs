@@ -57,7 +57,7 @@ impl ControlFile {
         })
     }
 
-    /// Where the shutdown checkpoint begins, if the instance was a primary and has written one.
+    /// The LSN of the shutdown checkpoint, if the instance was a primary and shut down cleanly.
     pub(crate) fn shutdown_lsn(&self) -> Option<u64> {
         let lsn = parse_lsn(self.field("Latest checkpoint location"))?;
         (self.field("Database cluster state") == "shut down").then_some(lsn)

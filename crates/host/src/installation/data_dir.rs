@@ -46,7 +46,7 @@ pub(crate) fn inspect(data_dir: &Path, may_be_standby: bool) -> Result<Option<St
          The agent cannot manage an existing instance: name a new or empty directory"
     } else if !may_be_standby && data_dir.join("standby.signal").exists() {
         "holds a standby (it contains standby.signal). Nothing was changed. \
-         The only member of a group is its primary: promote it first, or name another directory"
+         A group's only member must be a primary: promote this standby first, or name another directory"
     } else if was_never_started(data_dir) && has_only_templates(data_dir) {
         "holds the remains of an initdb that was interrupted, and no data. Empty it and start the agent again"
     } else {

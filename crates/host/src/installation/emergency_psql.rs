@@ -80,7 +80,7 @@ pub async fn prepare(
             // libpq looks for its files in HOME, and PostgreSQL's OS user may not read root's home.
             command.uid(uid).gid(gid).env_remove("HOME");
         }
-        // A variable such as PGSERVICE or PGHOSTADDR would lead to another server.
+        // A variable such as PGSERVICE or PGHOSTADDR would make psql connect to another server.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
             command.env_remove(name);
         }
@@ -114,7 +114,7 @@ pub async fn prepare(
     ensure!(
         logged.status.success(),
         "cannot open the database {database}. PostgreSQL must be running on this host, and have that database. \
-         If its tenant has moved, `reeve tenant get` shows where to\n{}",
+         If its tenant has moved, `reeve tenant get` shows its new group\n{}",
         String::from_utf8_lossy(&logged.stderr).trim_end()
     );
     ensure!(

@@ -67,7 +67,7 @@ impl HostSettings {
     }
 }
 
-/// PEM files: the server's certificate chain, its key, the root of clients and servers.
+/// The PEM files: the server's certificate chain, its key, and the root certificate for both clients and servers.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     pub cert: PathBuf,

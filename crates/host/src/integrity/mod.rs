@@ -122,7 +122,7 @@ impl Outcome {
         damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }
 
-    /// A description of the damage, if there is any. Tables come first, because only indexes can be rebuilt.
+    /// A description of the damage, if there is any. Damaged tables come first, because they cannot be rebuilt.
     pub fn damage(&self) -> Option<String> {
         let on_disk = self.on_disk.iter().map(|name| (name, DAMAGED_PAGES));
         let inconsistent = self.inconsistent.iter().map(|name| (name, "fails amcheck"));

@@ -39,12 +39,11 @@ struct Segment {
     number: u32,
 }
 
-/// The paths of the relations in a folder of the data directory that have damaged pages.
+/// Scans one folder of the data directory, and returns the paths of the relations that have damaged pages.
 pub(super) async fn scan(host: &Host, folder: &str, bytes_per_s: u64) -> Result<BTreeSet<String>, Error> {
     let is_supported: bool = sqlx::query_scalar(IS_SUPPORTED).fetch_one(host.server()).await?;
     if !is_supported {
-        let why =
-            "PostgreSQL runs without data checksums, or with another page or segment size than its default";
+        let why = "PostgreSQL runs without data checksums, or with a non-default page or segment size";
         return Err(Error::permanent("INTEGRITY_CHECK", why));
     }
     let data_dir = &host.settings().data_dir;

@@ -1,4 +1,4 @@
-//! F5: entries for unknown tenants in the agent's own state files.
+//! Isolation rule F5: finds entries for unknown tenants in the agent's own state files.
 //!
 //! Restoring an old disk can bring them back, and every start then writes them into `pg_hba.conf` again.
 

@@ -1,4 +1,4 @@
-//! F8: `pg_hba.conf` matches what the agent wrote and admits no forbidden connection.
+//! Isolation rule F8: `pg_hba.conf` matches what the agent wrote and admits no forbidden connection.
 
 use reeve_database::Error;
 use reeve_database::isolation::{CheckTarget, found, tenant};

@@ -1,4 +1,5 @@
-//! F12: the server runs with the settings that Reeve depends on. F9: `ALTER SYSTEM` changed a harmless one.
+//! Checks that the server runs with the settings that Reeve depends on (isolation rule F12), and reports any other
+//! setting that `ALTER SYSTEM` has changed (rule F9).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

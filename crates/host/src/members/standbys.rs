@@ -21,7 +21,7 @@ const LAGS: &str = "SELECT r.application_name, \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     GROUP BY 1";
 
-/// Whether as many standbys as a commit waits for have flushed the WAL up to `$1`.
+/// Whether the synchronous quorum of standbys has flushed the WAL up to `$1`.
 const QUORUM_HAS: &str = "SELECT count(*) >= \
     coalesce(substring(current_setting('synchronous_standby_names') from '^ANY ([0-9]+)')::int, 0) \
     FROM pg_stat_replication WHERE sync_state = 'quorum' AND flush_lsn >= $1::pg_lsn";

@@ -40,7 +40,7 @@ impl ClockWatch {
         warn!(
             from = show(jump.from),
             to = show(jump.to),
-            "PostgreSQL's clock has jumped; a restore to a time near that may be off"
+            "PostgreSQL's clock has jumped; a restore to a time near the jump may be inaccurate"
         );
         self.jump = Some((jump, received));
         Ok(true)

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_walk_follows_a_failover_and_ignores_the_abandoned_branch() {
+    fn the_check_follows_a_failover_and_ignores_the_abandoned_branch() {
         let history =
             History::parse(3, "1\t0/4000100\tno recovery target specified\n\n2\t0/4000200\tagain\n");
         let bases = [(1, 2, 2), (1, 5, 5)];

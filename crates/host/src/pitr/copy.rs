@@ -195,7 +195,9 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
 async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
     match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),
-        false => Err(archive_error("the copy holds another repository of this name; move that away")),
+        false => {
+            Err(archive_error("the copy holds another repository of this name; move it out of the copy"))
+        }
     }
 }
 

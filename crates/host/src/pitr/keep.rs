@@ -26,11 +26,11 @@ pub(super) enum Archive {
     /// The registry has not answered yet.
     #[default]
     Unknown,
-    /// There is none, or it is new and has no history to continue.
+    /// There is no archive, or it is new and has no history to continue.
     Absent,
-    /// It may lack any segment from before this agent began to write it.
+    /// The archive may lack any segment from before this agent began to write it.
     NotListed,
-    /// It lacks only the segments that PostgreSQL has waiting.
+    /// The archive lacks only the segments that are waiting in PostgreSQL's archive queue.
     Listed,
 }
 

@@ -92,7 +92,7 @@ impl Pitr {
         let host = &self.host;
         let target = point.time.as_ref().map(|wire| {
             let time = time::micros(wire).and_then(|micros| Timestamp::from_microsecond(micros).ok());
-            time.ok_or_else(|| Error::permanent("BAD_ORDER", "its time is not valid"))
+            time.ok_or_else(|| Error::permanent("BAD_ORDER", "the order's time is not valid"))
         });
         let target = target.transpose()?;
         // Replay would create a tablespace at its original path, where this server's own files are.
@@ -216,7 +216,7 @@ impl Recovery<'_> {
                 mark = Mark::write(self.host).await?;
             } else if !self.or_end {
                 let why = format!(
-                    "the clock of the group's primary shows {}, so by it that time is in the future; correct the \
+                    "the clock of the group's primary shows {}, which is before the requested time; correct the \
                      clock, or use --time latest",
                     clock::show(mark.time)
                 );
@@ -346,7 +346,7 @@ fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     if let Some(gap) = listing.gap_after(run) {
         return wal_missing(&format!("{gap} is not in the store"));
     }
-    let last = end.map(|end| format!("; its last one is at {}", clock::show(end)));
+    let last = end.map(|end| format!("; its last commit is at {}", clock::show(end)));
     let why = format!(
         "the WAL up to segment {} has no commit after that time{}. Use an earlier time, or --time latest",
         run.last,

@@ -243,7 +243,7 @@ pub(super) const CODES: &[Row] = &[
         "SCHEMA_UNKNOWN",
         "The imported database has no migration history, or one with a migration that failed or that its channel lacks.",
         "Push the migrations that it has, or resolve the failed one with its tool. If it has exactly the channel's \
-         versions up to one, name that one with `--schema-version`.",
+         versions up to some version, name that version with `--schema-version`.",
     ),
     (
         "DATA_DIR",

@@ -163,7 +163,7 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     fs::rename(history.with_extension("away"), &history)?;
 
     let recover = format!("group recover {GROUP} --to eu-1 --confirm {GROUP} --time");
-    app.expect(&format!("{recover} {lost}"), 8, &["no commit after that time; its last one is at"])?;
+    app.expect(&format!("{recover} {lost}"), 8, &["no commit after that time; its last commit is at"])?;
     app.expect(&format!("{recover} {time}"), 0, &["hue yes"])?;
     app.expect_digest("hue", &digest).await?;
     drop(app);

@@ -201,7 +201,12 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         "tenant create audited --region vn --allow-region eu --domain audited.example --channel audited";
     app.expect(create, 0, &[])?;
     app.push_with(&[], "--audit-tables patinet", 8, &["no table matches patinet"])?;
-    app.push_with(&[], "--audit-tables public.patient", 0, &["1 may use them: function public.unseen()"])?;
+    app.push_with(
+        &[],
+        "--audit-tables public.patient",
+        0,
+        &["1 of these may access such tables: function public.unseen()"],
+    )?;
     app.expect("compliance report audited", 10, &["the latest push has not reached it"])?;
     app.expect("rollout start audited --wait", 0, &[])?;
 

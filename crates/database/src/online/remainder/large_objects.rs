@@ -27,8 +27,8 @@ const HASHES: &str = "SELECT m.oid::bigint, (WITH RECURSIVE piece (next, is_full
             FROM piece, lo_get(m.oid, next, 1048576) AS data WHERE is_full) \
         SELECT ('x' || left(encode(sum, 'hex'), 16))::bit(64)::bigint FROM piece WHERE NOT is_full) \
     FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::bigint[]::oid[])";
-/// Empties a large object that exists instead of replacing it, so that it keeps its privileges. The flag 131072 opens
-/// it for writing.
+/// Empties an existing large object instead of replacing it, so that it keeps its privileges. The flag 131072 opens it
+/// for writing.
 const EMPTY: &str =
     "SELECT count(lo_truncate64(lo_open(id::oid, 131072), 0)) FROM unnest($1::bigint[]) AS id";
 const REMOVE: &str =

@@ -81,7 +81,7 @@ impl Remainder {
         })
     }
 
-    /// The process of its session on the source.
+    /// The PID of this copier's session on the source.
     pub(super) async fn source_pid(&mut self) -> Result<i32, Error> {
         let query = sqlx::query_scalar("SELECT pg_backend_pid()");
         Ok(query.fetch_one(&mut self.sides.source).await?)

@@ -1,4 +1,4 @@
-//! Gives the tenant's logins their privileges on what migrations make.
+//! Grants the tenant's logins their privileges on the objects that migrations create.
 //!
 //! The privileges come from default privileges, which apply only when an object is created. So whatever a file revokes
 //! stays revoked. The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is
@@ -175,7 +175,7 @@ pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &S
     let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).fetch_all(&mut session).await?;
     if let Some(first) = lacking.first() {
         return Err(unusable(format!(
-            "the tenant's login lacks {first}{}; migrations must leave their objects to the role that runs them",
+            "the tenant's login lacks {first}{}; migrations must not change the owner of their objects",
             and_more(&lacking)
         )));
     }

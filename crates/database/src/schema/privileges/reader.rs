@@ -4,7 +4,7 @@ use super::STATE;
 
 const GRANTS: &str = include_str!("reader_grants.sql");
 
-/// Brings the reader's privileges up to date, if the tenant has a reader. Each migration's transaction ends with it.
+/// SQL that updates the reader role's privileges, if the tenant has that role. It ends each migration's transaction.
 pub(crate) fn grant_statement() -> String {
     let grants = grants();
     format!(

@@ -1,4 +1,4 @@
-//! Tables that are hard to keep current, and changes to them.
+//! Tables whose changes are hard to apply to a copy, with examples of such changes.
 
 pub struct Case {
     pub name: &'static str,

@@ -37,7 +37,7 @@ const CONTENTS: &str = "WITH ours AS (SELECT oid FROM pg_namespace WHERE nspname
 
 as_both_accounts!(
     every_kind_of_table_stays_equal,
-    only_a_complete_copy_is_finished_and_nothing_of_the_move_stays,
+    only_a_complete_copy_is_finished_and_the_moves_objects_are_removed,
 );
 
 /// A source and its copy, on one server.
@@ -252,7 +252,7 @@ async fn a_change_that_does_not_fit_the_copy_fails_without_quoting_a_value() {
     }
 }
 
-/// A join of each change with each row would take hours here.
+/// This test would take hours if the applier compared each change with each row.
 #[tokio::test]
 async fn large_transactions_tables_and_values_take_linear_time() {
     let postgres = Postgres::start(Account::Superuser).await;
@@ -271,7 +271,7 @@ async fn large_transactions_tables_and_values_take_linear_time() {
     pair.assert_equal().await;
 }
 
-async fn only_a_complete_copy_is_finished_and_nothing_of_the_move_stays(postgres: &Postgres) {
+async fn only_a_complete_copy_is_finished_and_the_moves_objects_are_removed(postgres: &Postgres) {
     let tables = "CREATE UNLOGGED TABLE cache (n int); ALTER TABLE cache ADD CHECK (n > 0) NOT VALID; \
         CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''fired''; END'; \
         CREATE TRIGGER refuse BEFORE INSERT ON cache EXECUTE FUNCTION refuse(); ALTER TABLE cache ENABLE ALWAYS TRIGGER refuse; \

@@ -124,7 +124,7 @@ async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_o
     let (digest, rows_of_views) = (app.sql("hue", DIGEST).await?, app.sql("hue", views).await?);
     failpoints.release()?;
     let proof = done(&app, &id).await?;
-    ensure!(proof.contains("are the source's"), "{proof}");
+    ensure!(proof.contains("tables match the source"), "{proof}");
 
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == "eu-1");
     app.expect_sql("hue", DIGEST, &digest).await?;

@@ -24,7 +24,7 @@ pub struct Hex(pub Hash);
 #[serde(deny_unknown_fields)]
 pub struct Checkpoint {
     pub version: u32,
-    /// Counts from 1 without gaps, also across restores of the registry.
+    /// Counts from 1 without gaps, even across restores of the registry.
     pub number: u64,
     /// The hash of the checkpoint before it. Zeros in the first.
     pub previous: Hex,

@@ -113,7 +113,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Decides which records may be removed. A record's age counts from the first checkpoint that covered it, and not
-    /// from the time that a member gave it.
+    /// from the timestamp that a member put on it.
     async fn expiry(
         &self,
         state: &State,

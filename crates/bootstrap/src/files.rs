@@ -1,4 +1,4 @@
-//! Writes a text file with a given mode, and keeps keys out of git and of images.
+//! Writes a text file with a given mode, and keeps keys out of Git and Docker images.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

@@ -272,7 +272,7 @@ mod tests {
         let config: toml::Table = std::fs::read_to_string(&founded.config).unwrap().parse().unwrap();
         assert_eq!(config["node_id"].as_integer(), Some(1));
         assert_eq!(config["dial"]["peers"]["2"].as_str(), Some("127.0.0.1:9000"));
-        assert!(!config.contains_key("disk"), "a real node keeps the defaults");
+        assert!(!config.contains_key("disk"), "the default disk settings must not be overridden");
         assert!(dir.path().join("n1/data/bootstrap.json").exists());
         let again = cluster_init(&options(dir.path())).unwrap_err();
         assert!(again.to_string().contains("holds a cluster already"), "{again}");

@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_read_back_and_its_salt_is_written_as_bytes() {
+    fn every_command_round_trips_and_its_salt_is_written_as_bytes() {
         for mut entry in every_command() {
             entry.seed.salt = [0xfe; 16];
             let bytes = encode(&entry).unwrap();

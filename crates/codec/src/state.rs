@@ -1,4 +1,4 @@
-//! The bytes of State: whole in a registry backup, and in pieces in a snapshot.
+//! Encodes and decodes State: as one value for a registry backup, and in pieces for a snapshot.
 
 use std::io::{self, Write};
 

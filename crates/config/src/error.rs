@@ -1,4 +1,4 @@
-//! A wrong setting: its key, what is allowed, and where it was set. Values are not repeated, as they may be secret.
+//! The error for a wrong setting: its key, what is allowed, and where it was set. It omits the possibly secret value.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -193,9 +193,9 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // Bad schema folders must not end the agent's session, so entries are dropped instead of refused. Dropping is safe:
-    // a folder with an invalid name is no tenant's channel. And if an entry beyond `UNUSABLE_MAX` is dropped, the step
-    // that uses that folder still finds the problem.
+    // Bad schema folders must not end the agent's session, so bad entries are dropped instead of refused. This is safe.
+    // No tenant can use a folder whose name is invalid. If an entry is dropped because there are more than
+    // `UNUSABLE_MAX`, the step that uses its folder still finds the problem.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))

@@ -178,7 +178,7 @@ fn backup(
     }
 }
 
-/// How well a tenant, which may have been deleted, is protected.
+/// Summarizes a tenant's backups. The tenant may have been deleted.
 pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
     let empty = Catalog::default();
     let catalog = state.backups.get(id).map_or(&empty, AsRef::as_ref);

@@ -1,4 +1,4 @@
-//! Converts the age and the holders of credentials.
+//! Converts a tenant's credential: its age, and the clients that hold it.
 
 use reeve_domain::tenant::credential::{self, CredentialHolder};
 use reeve_domain::{State, Tenant};

@@ -1,4 +1,4 @@
-//! Converts the points and marks of the history of load.
+//! Converts the load history: its data points and event marks.
 
 use reeve_domain::Stamp;
 use reeve_domain::monitoring::history::marks::{Kind, Mark};

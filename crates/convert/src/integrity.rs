@@ -56,7 +56,7 @@ pub fn database(
     let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {
-            Some("page checksums and amcheck are the provider's")
+            Some("page checksums and amcheck are the provider's responsibility")
         }
         _ if !member.facts.steps.contains(CAPABILITY) => Some("its agent is too old, and must be upgraded"),
         _ if report.is_none() => Some("its agent does not report"),

@@ -100,7 +100,7 @@ pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     }
 }
 
-/// Reads what an isolation check covered. Unset means everything except checks inside databases and login probes.
+/// Reads what an isolation check covered. If unset, it covered all but login probes and checks inside databases.
 pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<CheckCoverage, BadField> {
     let wire = wire.unwrap_or_default();
     let read = |field: &str, all: Vec<String>| -> Result<BTreeSet<TenantId>, BadField> {

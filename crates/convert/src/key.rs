@@ -1,4 +1,4 @@
-//! Builds the subject that the proof for a change of keys is bound to.
+//! Builds the text (the subject) that binds a caller's proof to one particular change of keys.
 
 use reeve_domain::digest;
 

@@ -1,4 +1,4 @@
-//! Converts maintenance runs, and the job of their operations.
+//! Converts maintenance runs, and the input of their steps.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const TENANTS_SHOWN_MAX: usize = 1_000;
 /// Reads what a run is to do.
 pub fn job_from_wire(wire: &v1::StartMaintenanceRequest) -> Result<Job, BadField> {
     let kind = kind_from_wire(wire.kind())
-        .ok_or_else(|| BadField::new("kind", "is vacuum, analyze, reindex or check"))?;
+        .ok_or_else(|| BadField::new("kind", "must be vacuum, analyze, reindex or check"))?;
     let (is_vacuum, is_check) = (kind == Kind::Vacuum, kind == Kind::Check);
     for (field, is_misplaced) in [
         ("freeze", wire.freeze && !is_vacuum),

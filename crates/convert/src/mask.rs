@@ -1,4 +1,4 @@
-//! Masking rules, and what is recorded about a copy, to and from the wire.
+//! Converts masking rules, and the record of a tenant that is a copy of another.
 
 use std::collections::BTreeMap;
 
@@ -89,14 +89,14 @@ fn table_rule(table: &v1::MaskTable) -> Result<TableRule, String> {
     }
     match (table.empty, table.columns.is_empty()) {
         (true, true) => return Ok(TableRule::Empty),
-        (true, false) => return Err("it is left empty, and also has rules for columns".to_owned()),
+        (true, false) => return Err("it is marked as empty, but also has rules for columns".to_owned()),
         (false, _) => {}
     }
     let mut columns = BTreeMap::new();
     for column in &table.columns {
         let bad = |why: &str| format!("column {:.63}: {why}", shown(&column.column));
         if !(1..=NAME_BYTES_MAX).contains(&column.column.len()) || column.by.len() > NAME_BYTES_MAX {
-            return Err(bad("a column's name has 1 to 63 bytes"));
+            return Err(bad("a column's name must have 1 to 63 bytes"));
         }
         let rule = Rule::parse(&column.rule, &column.value, column.days, &column.by);
         if columns.insert(column.column.clone(), rule.map_err(|why| bad(&why))?).is_some() {

@@ -76,7 +76,7 @@ pub(super) fn checked_from_wire(wire: &v1::DriftChecked) -> Checked {
     }
 }
 
-/// Reads the lock limits; what is unset has its default.
+/// Reads the lock limits. An unset limit gets its default.
 pub fn locks_from_wire(wire: Option<v1::LockLimits>) -> Result<LockLimits, BadField> {
     let (wire, default) = (wire.unwrap_or_default(), LockLimits::default());
     let millis = |given: Option<prost_types::Duration>, default: u64, max: Duration| match given {

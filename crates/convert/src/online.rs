@@ -22,7 +22,7 @@ use reeve_proto::v1::step_order::Input;
 pub const MAX_PAUSE_MS: RangeInclusive<u64> = 100..=7 * 86_400_000;
 /// The values that a move's `transaction_wait` may have.
 pub const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
-/// The most obstacles in a plan, and the most notes.
+/// The maximum number of obstacles in a plan. The same limit applies to its notes.
 const SENTENCES_MAX: usize = 32;
 const SENTENCE_CHARS_MAX: usize = 400;
 const WAITING_FOR_CHARS_MAX: usize = 200;
@@ -264,7 +264,7 @@ pub(super) fn plan_from_wire(wire: &v1::MovePlan) -> Plan {
     }
 }
 
-/// Refuses anything but a verifier, so that no password is stored.
+/// Refuses anything but a SCRAM verifier, so that no password is stored.
 pub(super) fn published_from_wire(wire: v1::ChangesPublished) -> Result<StepResult, BadField> {
     const FIELD: &str = "changes_published.verifier";
     line(FIELD, &wire.verifier, VERIFIER_BYTES_MAX)?;
@@ -338,7 +338,10 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
 pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHold, BadField> {
     let (key, operation, direction) = agent::key_from_wire(wire.key.as_ref())?;
     if direction != reeve_domain::machine::operation::Direction::Forward {
-        return Err(BadField::new("key.direction", "must be forward; an undo has ended the hold"));
+        return Err(BadField::new(
+            "key.direction",
+            "must be forward; a move that is being undone no longer holds the tenant",
+        ));
     }
     Ok(SetHold {
         agent: caller,

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_step_is_added_by_the_api_and_not_stored_in_state() {
+    fn advice_for_the_user_is_added_by_the_api_and_not_stored_in_state() {
         let missing = Refusal::TenantNotFound("nobody".into());
         assert_eq!(missing.to_string(), "no tenant nobody");
         let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";

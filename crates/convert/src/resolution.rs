@@ -1,4 +1,4 @@
-//! Converts resolutions.
+//! Converts a tenant's resolution, which tells a client where and how to connect.
 
 use reeve_domain::Resolution;
 use reeve_domain::group::Endpoint;

@@ -20,7 +20,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
 const CHECKSUM_BYTES_MAX: usize = 128;
-/// More versions than a schema channel can have.
+/// This exceeds the number of versions that a schema channel can have.
 const LATER_VERSIONS_MAX: usize = 20_000;
 const DIFFERENCE_CHARS_MAX: usize = 400;
 

@@ -105,7 +105,7 @@ fn contents_from_wire(wire: &v1::WalArchiveContents) -> Result<Contents, BadFiel
         (from <= until).then_some(Range { from, until })
     });
     let ranges = ranges.collect::<Option<Vec<_>>>().filter(|all| all.len() <= RANGES_MAX);
-    let why = format!("must be at most {RANGES_MAX}, each with a start and an end that is not before it");
+    let why = format!("must have at most {RANGES_MAX} ranges, each with a start and an equal or later end");
     Ok(Contents {
         ranges: ranges.ok_or_else(|| BadField::new("report.contents.ranges", why))?,
         is_growing: wire.growing,

@@ -33,7 +33,7 @@ impl KeyFile {
         }
     }
 
-    /// Reads a file that may be on a medium without permissions.
+    /// Reads a key file without checking its mode, because its file system may not support permissions.
     pub fn read_any_mode(path: &Path) -> Result<KeyFile, Error> {
         let text = std::fs::read_to_string(path).map_err(|source| unreadable(path, source))?;
         KeyFile::parse(&Zeroizing::new(text)).ok_or_else(|| Error::NoKey(path.to_owned()))

@@ -1,4 +1,4 @@
-//! One 256-bit key, and the calls by which secrets are encrypted and decrypted.
+//! A 256-bit root key, and the trait for encrypting and decrypting secrets.
 
 use std::fmt;
 use std::path::Path;

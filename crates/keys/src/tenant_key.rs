@@ -63,7 +63,7 @@ pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKe
     Ok(TenantKeys { current, others })
 }
 
-/// The same object under the active ring, with a key for each of the ring's backup keys. No key is ever dropped.
+/// Encrypts an object again under the active ring, adding a tenant key for each new backup key. It drops no key.
 pub fn rewrap(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<u8>, Error> {
     seal(keys, tenant, with_derived(keys, stored_keys(keys, tenant, object)?)?)
 }

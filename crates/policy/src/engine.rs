@@ -27,7 +27,7 @@ pub struct Engine {
     rules: Vec<Rule>,
     /// For each action, the rules whose head includes it.
     rules_of: Vec<Vec<usize>>,
-    /// Names a stored policy that cannot be parsed. If set, everything is forbidden.
+    /// The name of a stored policy that cannot be parsed. If set, everything is forbidden.
     broken: Option<Arc<str>>,
     /// Every string in the rules.
     words: HashSet<String>,

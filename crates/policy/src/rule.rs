@@ -112,6 +112,6 @@ pub(crate) fn with_large_stack<T: Send>(
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, work);
         let thread = thread.map_err(|error| Invalid(format!("cannot be read now: {error}")))?;
-        thread.join().unwrap_or_else(|_| Err(Invalid("made Cedar fail".into())))
+        thread.join().unwrap_or_else(|_| Err(Invalid("caused an internal error in Cedar".into())))
     })
 }

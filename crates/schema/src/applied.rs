@@ -1,4 +1,4 @@
-//! Reads which migrations a database has from its tool's history table, by that tool's rules.
+//! Works out which migrations a database has applied, from the history table of its migration tool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -284,9 +284,9 @@ impl Reader<'_> {
                     .is_some_and(|one| namesakes::other_name(self.layout, row, &one.migration).is_none());
             if !is_squashed && !is_of_baseline {
                 return Err(Mismatch::Other(format!(
-                    "its version {} is {}, and the channel's is {name}. If they are different migrations, delete that \
-                     row from the source's history table and import again; the next migration then runs {name}. If \
-                     they are the same, put the channel's name into the row",
+                    "its version {} is named {}, but the channel's is {name}. If they are different migrations, \
+                     delete that row from the source's history table and import again; the next migration then runs \
+                     {name}. If they are the same, put the channel's name into the row",
                     names([&row.key]),
                     names([other]),
                     name = file.name
@@ -403,7 +403,7 @@ fn number(key: &str) -> Version {
 
 fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
     Mismatch::Other(format!(
-        "it has {}, which the channel lacks. Push the migrations that it has and import again",
+        "it has {}, which the channel lacks. Push the missing migrations and import again",
         names(keys)
     ))
 }

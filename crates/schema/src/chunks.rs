@@ -12,7 +12,7 @@ use crate::limits::FILE_BYTES_MAX;
 
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Compresses with gzip and cuts the result. There is always at least one chunk.
+/// Compresses with gzip and splits the result into chunks. There is always at least one chunk.
 pub fn pack(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let packed =

@@ -68,7 +68,7 @@ impl File {
             return Err(Error::at(
                 &self.path,
                 1,
-                "the file is UTF-16, as PowerShell's > writes it",
+                "the file is UTF-16, which is what PowerShell's > writes",
                 "save it as UTF-8 (iconv -f UTF-16 -t UTF-8), or write a dump with pg_dump -f FILE",
             ));
         }

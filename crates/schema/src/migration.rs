@@ -82,7 +82,8 @@ impl Migration {
         if matches!(phase, Some(Phase::BeforeEach | Phase::AfterEach)) && !up.in_transaction {
             return Err(Error::new(
                 &file.path,
-                "this callback runs inside each migration's transaction, and it cannot run in one",
+                "this callback runs inside each migration's transaction, but its statements \
+                 cannot run in a transaction",
                 "move its statements to beforeMigrate.sql or afterMigrate.sql",
             ));
         }

@@ -111,7 +111,7 @@ impl Markers {
                     is_up = Some(true);
                 }
                 Some(Marker::Down { .. }) if is_up != Some(true) => {
-                    return misplaced("this down marker follows no up marker");
+                    return misplaced("this down marker has no up marker before it");
                 }
                 Some(Marker::Down { no_transaction }) => {
                     halves.down.push(Section { no_transaction, ..Section::default() });
@@ -119,7 +119,7 @@ impl Markers {
                 }
                 Some(Marker::StatementBegin) => open_statement = Some(line),
                 Some(Marker::StatementEnd) if open_statement.is_none() => {
-                    return misplaced("StatementEnd follows no StatementBegin");
+                    return misplaced("StatementEnd has no StatementBegin before it");
                 }
                 Some(Marker::StatementEnd) => open_statement = None,
                 Some(Marker::NoTransaction) => file_no_transaction = true,

@@ -18,7 +18,7 @@ pub struct Setup {
     pub roles: RoleMap,
     /// `None` if no operator has chosen. Grants are then automatic.
     pub grants: Option<Grants>,
-    /// `None` refuses a table that has row-level security but no policy for the application.
+    /// With `None`, Reeve refuses a table that has row-level security but no policy for the application.
     pub without_policies: Option<WithoutPolicies>,
     /// Patterns of the tables whose reads and writes are audited. `None` if they are unknown; the database's audit
     /// settings are then left unchanged.

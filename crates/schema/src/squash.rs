@@ -56,8 +56,8 @@ pub fn plan<'a>(
                 || (order(old.name) == order(&first.name) && first.file.matches(old.checksum))
         });
         let mut squash = of_flyway(folder, versions)?;
-        // Keep the list of an already pushed baseline. It does not contain versions that were merged later, even those
-        // with lower numbers.
+        // A baseline that was already pushed keeps its list of replaced versions. Versions that were merged later are
+        // not added to it, even if their numbers are lower.
         if let Some(squash) = squash.as_mut().filter(|_| is_pushed) {
             squash.stands_for = stood_for.to_vec();
         }

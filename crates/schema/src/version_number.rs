@@ -68,7 +68,7 @@ fn number_key(digits: &str) -> (usize, String) {
     (digits.len(), digits.to_owned())
 }
 
-/// `strip_suffix`, in upper or lower case.
+/// Like `strip_suffix`, but ignores case.
 pub(crate) fn without_suffix<'a>(name: &'a str, suffix: &str) -> Option<&'a str> {
     let (stem, end) = name.split_at_checked(name.len().checked_sub(suffix.len())?)?;
     end.eq_ignore_ascii_case(suffix).then_some(stem)

@@ -1,4 +1,4 @@
-//! TLS towards the receiver of a webhook or a change stream: which CAs are trusted, and the client certificate.
+//! TLS settings for connecting to the receiver of a webhook or a change stream: trusted CAs and the client certificate.
 //!
 //! No error repeats any part of a PEM file.
 
@@ -126,7 +126,7 @@ pub fn ca_certificates(pem: &str) -> Result<String, String> {
     Ok(certificates)
 }
 
-/// The certificates of a PEM file, without anything else that it has.
+/// The certificates of a PEM file, without the file's other content.
 pub fn certificates(pem: &str) -> Result<String, String> {
     let found: String = blocks(pem, |label| label == "CERTIFICATE").concat();
     let is_valid = CertificateDer::pem_slice_iter(found.as_bytes()).all(|parsed| parsed.is_ok());
@@ -143,7 +143,7 @@ pub fn certificates(pem: &str) -> Result<String, String> {
     }
 }
 
-/// The private key of a PEM file, without anything else that it has.
+/// The private key of a PEM file, without the file's other content.
 pub fn private_key(pem: &str) -> Result<Zeroizing<String>, String> {
     let found = Zeroizing::new(blocks(pem, |label| label.ends_with("PRIVATE KEY")));
     match found.as_slice() {

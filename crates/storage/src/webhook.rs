@@ -26,7 +26,7 @@ use crate::http_client::{self, RequestError};
 use crate::sink_tls::Tls;
 
 const SECRET_PREFIX: &str = "whsec_";
-/// The timeout is granted once more for each full MiB of the body, because a large event cannot be split.
+/// A request gets one extra timeout period for each full MiB of the body, because a large event cannot be split.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 const TIMEOUTS_MAX: usize = 10;
 

@@ -61,7 +61,7 @@ pub(super) async fn verify(
     if report.segments > 0 {
         report.not_checked.push(format!(
             "the last {} bytes of each object in {} and {}, which only the registry can check; \
-             `reeve audit search` leaves out an object whose end was altered, and warns",
+             `reeve audit search` skips an object with a warning if those bytes were altered",
             layout::TAG_BYTES,
             layout::DAYS,
             layout::MEMBERS

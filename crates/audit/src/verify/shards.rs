@@ -51,7 +51,8 @@ pub(super) async fn verify(
     }
     if unsigned > 0 {
         report.not_checked.push(format!(
-            "{unsigned} records that no checkpoint covers: theirs is being written, has failed or was removed"
+            "{unsigned} records that no checkpoint covers: their checkpoint is still being written, \
+             has failed or was removed"
         ));
     }
     Ok(())
@@ -99,8 +100,9 @@ fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, repor
                     report.add(Kind::Fork, number, detail);
                 }
                 Err(sequence) => {
-                    let detail =
-                        format!("shard {shard} lacks record {sequence} as checkpoint {number} signs it");
+                    let detail = format!(
+                        "shard {shard} lacks record {sequence} in the form that checkpoint {number} signs"
+                    );
                     report.add(Kind::Missing, number, detail);
                 }
             }

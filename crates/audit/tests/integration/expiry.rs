@@ -1,4 +1,4 @@
-//! Records leave the store only after the retention, never under a legal hold, and what remains verifies.
+//! Tests that records expire only after the retention period and never under a legal hold, and that the rest verifies.
 
 use std::fs;
 
@@ -90,7 +90,7 @@ async fn segments_in_a_regions_store_verify_and_expire_by_the_fleets_checkpoints
     registry.now = registry.now.plus_millis(2_193 * DAY);
     let newest = registry.checkpoint().await.checkpoint;
     let removed = expire::run(&stores[..1], &newest, &|_| false).await.unwrap();
-    assert!(removed > 0, "the registry's records");
+    assert!(removed > 0, "the registry's records expire from the fleet's store");
     // Two segments, each with its entry and the parts of two tenants.
     assert!(expire::run(&stores, &newest, &|_| false).await.unwrap() >= 6);
     let report = verify::stores(&stores, &trust, registry.now).await.unwrap();

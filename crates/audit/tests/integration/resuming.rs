@@ -1,4 +1,4 @@
-//! Checkpoints go on after a change of leader, a failure, a restore, and a change of store.
+//! Tests that checkpoints are still written after a change of leader, a failure, a restore, and a change of store.
 
 use std::fs;
 
@@ -49,7 +49,7 @@ async fn nothing_is_signed_unless_its_records_are_stored_and_nothing_is_overwrit
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_was_removed_or_planted_stays_visible() {
+async fn a_removed_or_planted_checkpoint_is_still_reported_after_later_checkpoints() {
     let mut registry = Registry::new();
     registry.day("ann").await;
     registry.day("ann").await;

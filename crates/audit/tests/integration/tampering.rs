@@ -60,7 +60,11 @@ async fn every_object_that_is_removed_emptied_changed_or_swapped_is_found() {
                 Some(content) => fs::write(file, content).unwrap(),
             }
             let report = registry.verify(&trust).await;
-            assert!(!report.problems.is_empty(), "{} was {what}", file.display());
+            assert!(
+                !report.problems.is_empty(),
+                "{} was {what}, but no problem was reported",
+                file.display()
+            );
         }
         fs::write(file, original).unwrap();
     }
@@ -106,7 +110,7 @@ async fn an_object_that_is_removed_during_a_verification_is_missing_and_not_alte
 }
 
 #[tokio::test]
-async fn a_store_that_is_unmounted_during_a_verification_is_not_called_damaged() {
+async fn a_store_that_is_unmounted_during_a_verification_is_not_reported_as_damaged() {
     let (registry, checkpoints) = three_days("ann", 1).await;
     let (trust, stores) = (registry.trust(checkpoints.last()), [registry.store.clone()]);
     let (folder, parent) = (registry.store.folder().unwrap(), tempfile::tempdir().unwrap());
@@ -169,7 +173,7 @@ async fn a_shard_that_is_rewritten_or_dropped_in_a_later_checkpoint_is_a_fork() 
 }
 
 #[tokio::test]
-async fn a_part_that_is_moved_out_of_sight_of_a_search_is_found() {
+async fn a_part_renamed_to_another_tenant_is_reported_as_altered() {
     let (registry, _) = three_days("ann", 1).await;
     let part = registry.files(&["postgres/", A]).remove(0);
     fs::rename(&part, part.to_string_lossy().replace(A, crate::fixture::B)).unwrap();

@@ -21,9 +21,9 @@ use crate::{BadField, endpoint, time};
 use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
 
-/// More standbys than a group can have, because a primary may still list members that were just removed.
+/// Larger than any group, because a primary may still list standbys that were just removed.
 const STANDBYS_MAX: usize = 16;
-/// More slots than a group has change streams, because a standby may still have slots that the streams used earlier.
+/// This exceeds the number of change streams that a group can have, because a standby may still have old slots.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
@@ -43,7 +43,7 @@ pub struct ReportDetails {
     pub lost_slots: BTreeSet<Name>,
     /// The revision of the last reinit request that the member has carried out.
     pub reinit_revision: Revision,
-    /// A primary: the revision up to which PostgreSQL enforces the changes to which tenants may connect.
+    /// A primary: the revision of the list of admitted tenants that PostgreSQL is enforcing.
     pub admitted_revision: Revision,
     /// A standby: the change streams' slots that it could use after a promotion.
     pub synced_slots: BTreeSet<String>,
@@ -92,7 +92,7 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
     }
 }
 
-/// Reads a report. A text that is too long is truncated, because refusing the report would stop its lease renewal.
+/// Reads a report. A text that is too long is truncated, because refusing the report would block the lease renewal.
 pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
     let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
     let role = match wire.role() {

@@ -70,7 +70,7 @@ impl RecordExport {
 pub enum Error {
     #[error("it cannot be read: {0}")]
     Unreadable(String),
-    #[error("it has format {0}, and this program reads format {FORMAT}; use a newer one")]
+    #[error("it has format {0}, but this program reads format {FORMAT}; use a newer release")]
     Format(u32),
     #[error("it is too large for a record: {0}")]
     TooLarge(&'static str),
@@ -86,7 +86,7 @@ pub enum Error {
     NotANode(String),
     #[error("its signature is invalid: it was altered or forged")]
     Signature,
-    #[error("it belongs to cluster {found:?}, this is {expected:?}")]
+    #[error("it belongs to cluster {found:?}, but this cluster is {expected:?}")]
     Cluster { found: String, expected: String },
     #[error("it cannot be signed")]
     Sign(#[from] credentials::Error),

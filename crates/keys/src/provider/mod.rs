@@ -66,7 +66,7 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         (ProviderKind::Vault, Auth::Token) => &[names[0], files[0]],
         (ProviderKind::Vault, Auth::Approle | Auth::Kubernetes) => &[names[0], names[4], files[0]],
         (ProviderKind::AwsKms, Auth::Token | Auth::InstanceRole) => &[names[0], names[5]],
-        _ => return wrong("auth", "is not a login of this kind of provider"),
+        _ => return wrong("auth", "is not a login method that this kind of provider supports"),
     };
     if let Some((field, _)) = required.iter().find(|(_, text)| text.is_empty()) {
         return wrong(*field, "is required");

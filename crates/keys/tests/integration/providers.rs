@@ -1,4 +1,4 @@
-//! Each provider and login, their refusals, and their outages.
+//! Tests each key provider and login method, including refused requests and outages.
 
 use std::path::Path;
 

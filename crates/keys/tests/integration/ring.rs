@@ -1,4 +1,4 @@
-//! What each file opens after rotations, and after a change of provider.
+//! Tests what each key file can decrypt after rotations, and after a change of provider.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -60,7 +60,7 @@ fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<()
         plain.update(file.text()?.replace("\r\n", "\n"));
         let (path, what) = match listed.next() {
             Some((name, _)) if name < file.path.as_str() => {
-                (name, "atlas.sum lists this file, and the folder lacks it")
+                (name, "atlas.sum lists this file, but the folder lacks it")
             }
             Some((name, hash)) if name == file.path => {
                 match [&exact, &plain].iter().any(|one| atlas::encode((*one).clone()) == hash) {
@@ -74,7 +74,7 @@ fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<()
     }
     match listed.next() {
         Some((name, _)) => {
-            Err(Error::new(name, "atlas.sum lists this file, and the folder lacks it", REHASH))
+            Err(Error::new(name, "atlas.sum lists this file, but the folder lacks it", REHASH))
         }
         None => Ok(()),
     }

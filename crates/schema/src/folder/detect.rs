@@ -81,7 +81,7 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
     Err(Error::new(
         &root.display().to_string(),
         format!(
-            "read as {layout}, {count} of its {} scripts would not run, such as {first}",
+            "if the folder is read as {layout}, {count} of its {} scripts would not run, such as {first}",
             count + used.len()
         ),
         match tools::is_code(left_out[0]) {

@@ -45,7 +45,7 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
             |what: &str, advice: &str| Error::new(JOURNAL, format!("{} {what}", clip(&path, 100)), advice);
         let Some(entry) = by_path.get(path.as_str()) else {
             problems
-                .add(refuse("is listed, and is not in the folder", "restore the file, or remove its entry"));
+                .add(refuse("is listed, but is not in the folder", "restore the file, or remove its entry"));
             continue;
         };
         if !listed.insert(entry.path.as_str()) {

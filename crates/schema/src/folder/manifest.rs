@@ -109,7 +109,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
 }
 
 pub(super) fn changed(path: &str, kind: Kind) -> Error {
-    let advice = format!("put it back, and list the change as a new {}", kind_name(kind));
+    let advice = format!("revert the file, and list the change as a new {}", kind_name(kind));
     Error::new(MANIFEST, format!("{path} was changed after it was listed"), advice)
 }
 

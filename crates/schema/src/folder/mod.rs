@@ -216,7 +216,7 @@ impl Plan {
             let advice = match entries.iter().find(|entry| entry.is_nested() && entry.stem().is_some()) {
                 _ if !plan.files.is_empty() => "add one, such as V1__init.sql".to_owned(),
                 Some(nested) => format!(
-                    "name the folder that holds the migrations; {} is not read from here",
+                    "name the folder that holds the migrations; {} is in a subfolder and is not read",
                     nested.path
                 ),
                 None if entries.iter().any(tools::is_code) => {
@@ -235,7 +235,7 @@ impl Plan {
         }
         if layout == Layout::Supabase && options.roles.is_empty() {
             let skipped = "privileges and ownership for Supabase's own roles, such as anon and postgres, are skipped; \
-                 --role authenticated=application applies those of one";
+                 to apply them for one role, map it, as in --role authenticated=application";
             plan.warnings.insert(0, skipped.to_owned());
         }
         if layout != Layout::Drizzle && entries.iter().any(|entry| entry.path == drizzle::JOURNAL) {
@@ -394,7 +394,7 @@ fn is_cut_short(dump: &File) -> bool {
 }
 
 /// Whether a down script holds only the placeholder comment that Hasura, sqlx or Diesel generated. Such a script is
-/// ignored. It would undo nothing but count as a rollback, so the next rollout would apply the version a second time.
+/// ignored. Running it would count as a rollback without undoing anything, so the version would be applied twice.
 fn is_unwritten(down: &crate::File) -> bool {
     let generated = [
         "Could not auto-generate a down migration",

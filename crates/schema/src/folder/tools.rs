@@ -179,7 +179,7 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     problems.finish()
 }
 
-/// sqlx, golang-migrate, dbmate, goose, Supabase and plain files: one flat folder of names that start with a number.
+/// Plans a flat folder of numbered files: sqlx, golang-migrate, dbmate, goose, Supabase or plain SQL.
 pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let layout = plan.layout;
     let has_down_files = !matches!(layout, Layout::Dbmate | Layout::Goose | Layout::Supabase);
@@ -206,7 +206,8 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
         if layout == Layout::Supabase && is_old_supabase_init(entry, entries) {
             plan.ignore(
                 entry,
-                "Supabase skips a first file named init from before 9 December 2021; rename it to run it",
+                "Supabase skips the first file if it is named init and dated before 9 December 2021; \
+                 rename it to run it",
             );
             continue;
         }
@@ -278,7 +279,10 @@ fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Re
     if let Some((first, second)) = dump.zip(unnumbered.next()) {
         return Err(Error::new(
             &second.path,
-            format!("the pg_dump layout has one file without a number, and there is also {}", first.path),
+            format!(
+                "the pg_dump layout allows only one file without a number, but there is also {}",
+                first.path
+            ),
             "name the dump itself, number the files after it like 002_name.sql, or name their tool with --layout",
         ));
     }

@@ -58,7 +58,7 @@ pub struct Header {
     pub entry_count: i64,
 }
 
-/// One object of a dump, or one table's rows. A text that is absent is empty.
+/// One object of a dump, or one table's rows. A string that the archive omits is read as empty.
 #[derive(Debug, Default)]
 pub struct Entry {
     pub id: i64,

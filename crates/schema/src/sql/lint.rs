@@ -129,7 +129,7 @@ const SQUAWK_RULES: [(Rule, Harm, &str); 18] = [
     (
         Rule::RenamingTable,
         Harm::BreaksClients,
-        "running code still uses the old name; keep a view under that name until it is replaced",
+        "running code still uses the old name; keep a view under that name until that code is replaced",
     ),
 ];
 

@@ -62,8 +62,8 @@ pub enum Action {
         first_line: u32,
     },
     CreateExtension(Extension),
-    /// Its failure is harmless: pg_dump's `SET transaction_timeout` on an older server, `COMMENT ON EXTENSION`,
-    /// `CREATE SCHEMA public`.
+    /// A statement that may fail harmlessly: pg_dump's `SET transaction_timeout` on an older server,
+    /// `COMMENT ON EXTENSION` or `CREATE SCHEMA public`.
     Optional,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn parse(path: &str, sections: &[Section<'_>], roles: &RoleMap) -> Re
     if let [section] = sections {
         return parse_section(path, section, roles);
     }
-    // dbmate commits each of a file's sections by itself.
+    // dbmate commits each of a file's sections separately.
     let (mut statements, mut role_notes) = (Vec::new(), Vec::new());
     for section in sections {
         let script = parse_section(path, section, roles)?;

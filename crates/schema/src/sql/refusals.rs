@@ -78,7 +78,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
     if words.after(&["prepare", "transaction"]).is_some_and(|rest| rest.0.len() == 1)
         || words.after_any(&["commit", "rollback"]).is_some_and(|rest| rest.starts(&["prepared"]))
     {
-        return refuse("uses two-phase commit, which a migration cannot", "use COMMIT");
+        return refuse("uses two-phase commit, which a migration cannot use", "use COMMIT");
     }
     if words.after_any(&["grant", "revoke"]).is_some() && !words.has(&["on"]) {
         return refuse("changes the members of a role", ROLES);
@@ -162,7 +162,7 @@ fn foreign_role(words: KeywordMatcher<'_>, map: &RoleMap) -> Option<(&'static st
         .filter(|(_, role)| role != "none" && role != "default")
 }
 
-/// The names in a list of roles, without the keywords for the current one.
+/// The names in a list of roles, except keywords such as `CURRENT_USER`.
 fn roles(list: KeywordMatcher<'_>) -> impl Iterator<Item = String> {
     let mut rest = Some(list);
     std::iter::from_fn(move || {

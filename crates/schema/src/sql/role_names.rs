@@ -1,4 +1,4 @@
-//! Replaces the role names in a statement with the tenant's own roles, also inside a `DO` block.
+//! Replaces the role names in a statement with the tenant's own roles, including inside a `DO` block.
 //!
 //! A function's body is not rewritten. The body is stored in the database, so a copy of the tenant would keep the role
 //! names of the original tenant.
@@ -44,9 +44,10 @@ pub enum RoleNote {
     RevokesDefaultInSchema,
     /// It revokes a column privilege from the application, whose automatic grant covers the entire table.
     RevokesColumn,
-    /// It compares a role with this mapped name in text that is not rewritten, such as a function's body.
+    /// It mentions this mapped role name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// A view or function is assigned to this role, but the owner role owns it instead. It runs with more privileges.
+    /// A view or function is assigned to this role, but goes to the owner role instead, and so runs with more
+    /// privileges.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),
@@ -92,7 +93,7 @@ struct Mapper<'a> {
 }
 
 impl Mapper<'_> {
-    /// At depth 0 the text is SQL, at 1 the body of a `DO` block, and below that a string which the block executes.
+    /// At depth 0 the text is SQL, at 1 the body of a `DO` block, and at greater depths a string that it executes.
     fn text(&mut self, text: &str, depth: usize) -> String {
         let tokens: Vec<Token<'_>> = Lexer::new(text).filter(|token| token.class != Class::Comment).collect();
         let looks_up_roles = depth == 1 && {

@@ -133,7 +133,7 @@ impl<'a> Splitter<'a> {
         Err(Error::at(
             self.path,
             line,
-            "the rows of this COPY have no end",
+            "the rows of this COPY have no end marker",
             "check that the file is complete, and end the rows with a line that holds only \\.",
         ))
     }

@@ -80,15 +80,15 @@ fn a_history_is_read_by_its_tools_rules() {
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline::all:B3__all.sql", "[1, 2]"),
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline", "[1, 2, 3]"),
         // A different migration uses the same number. 78787420 is the checksum of the channel's files.
-        (Flyway, flyway, "1 2:applied:1:fix", "is fix, and the channel's is V2__b"),
-        (Flyway, flyway, "1 2:applied:1:b:V2__fix.sql", "is V2__fix.sql, and"),
+        (Flyway, flyway, "1 2:applied:1:fix", "is named fix, but the channel's is V2__b"),
+        (Flyway, flyway, "1 2:applied:1:b:V2__fix.sql", "is named V2__fix.sql, but"),
         (Flyway, flyway, "1 2:applied:1:b:old/V02__b.sql", "[1, 2]"),
         (Flyway, flyway, "1 2:applied:78787420:fix:V2__fix.sql", "[1, 2]"),
         (Flyway, from_b2, "2:applied:1:b:V2__b.sql", "[1]"),
-        (Sqlx, numbered, "1 2:applied::fix", "is fix, and the channel's is 2_b"),
+        (Sqlx, numbered, "1 2:applied::fix", "is named fix, but the channel's is 2_b"),
         (Sqlx, "1_a 2_b 3_c / 2_all 2", "2:applied::all", "[1, 2]"),
         (Sqlx, "2_all 3_c", "1:applied::a 2:applied::b", "[1]"),
-        (Supabase, numbered, "1:applied::fix", "is fix, and the channel's is 1_a"),
+        (Supabase, numbered, "1:applied::fix", "is named fix, but the channel's is 1_a"),
     ];
     for (layout, channel, history, expected) in cases {
         let (versions, baseline) = channel.split_once(" / ").unwrap_or((channel, ""));

@@ -99,7 +99,7 @@ fn layouts_are_parsed_from_their_names() {
 fn ambiguous_folders_are_refused_with_the_file_name() {
     for (paths, expected) in [
         (&[][..], "the folder has no versioned migration"),
-        (&["migrations/1_a/migration.sql"], "migrations/1_a/migration.sql is not read from here"),
+        (&["migrations/1_a/migration.sql"], "migrations/1_a/migration.sql is in a subfolder"),
         (&["R__a.sql"], "the folder has no versioned migration"),
         (&["01_a.sql", "1_b.sql"], "1_b.sql: it has the same version as 01_a.sql"),
         (&["V1.0__a.sql", "V1__b.sql"], "V1__b.sql: it has the same version as V1.0__a.sql"),
@@ -273,7 +273,7 @@ fn versions_toml_must_agree_with_the_folder() {
         (
             "b.sql",
             "SELECT 2;".to_owned(),
-            "versions.toml: b.sql was changed after it was listed; put it back",
+            "versions.toml: b.sql was changed after it was listed; revert the file",
         ),
         ("sub/new.sql", String::new(), "sub/new.sql: versions.toml does not list this file"),
     ] {

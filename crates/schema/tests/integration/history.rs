@@ -61,7 +61,7 @@ fn golang_migrate_version_is_lowered_only_by_a_rollback_of_that_version() {
 }
 
 #[test]
-fn flyway_settings_do_not_change_its_checksum() {
+fn a_conf_file_does_not_change_the_flyway_checksum() {
     let folder =
         read(&[("V1__a.sql", "123456789"), ("V1__a.sql.conf", "executeInTransaction=false")]).unwrap();
     assert!(

@@ -1,4 +1,4 @@
-//! Tests of the reader through its public API.
+//! Tests of the migration folder reader through its public API.
 
 mod applied;
 mod folders;

@@ -109,16 +109,16 @@ fn files_that_are_not_text_are_refused_with_a_way_to_convert_them() {
 }
 
 #[test]
-fn the_rules_of_each_tool_are_kept() {
+fn each_tools_rules_for_markers_and_placeholders_are_enforced() {
     for (layout, text, expected) in [
         (Layout::Flyway, "SELECT 1;\nSELECT '${app.name}'", ":2: the Flyway placeholder ${app.name}"),
         (Layout::Dbmate, "-- a\nSELECT 1;\n-- migrate:up\n", ":2: this SQL is outside"),
         (Layout::Dbmate, "-- a", ":1: the file has no up section"),
-        (Layout::Dbmate, "-- migrate:down\n-- migrate:up\n", ":1: this down marker follows no up"),
+        (Layout::Dbmate, "-- migrate:down\n-- migrate:up\n", ":1: this down marker has no up"),
         (Layout::Goose, "-- +goose Up\n-- +goose Up\n", ":2: this is a second up marker"),
         (Layout::Goose, "-- +goose Up\n-- +goose Dwon\n", ":2: goose has no such annotation"),
         (Layout::Goose, "-- +goose Up\n-- +goose StatementBegin\n", ":2: StatementBegin is never ended"),
-        (Layout::Goose, "-- +goose Up\n-- +goose StatementEnd\n", ":2: StatementEnd follows no"),
+        (Layout::Goose, "-- +goose Up\n-- +goose StatementEnd\n", ":2: StatementEnd has no"),
         (Layout::Goose, "-- +goose Up\n-- +goose ENVSUB ON\nSELECT '$A';", ":3: goose's ENVSUB"),
     ] {
         assert_refused(parse(layout, text), expected);

@@ -1,4 +1,4 @@
-//! Drizzle, Diesel, Supabase, Flyway's configuration, guesses that are refused, and what a down script drops.
+//! Tests the rules of Drizzle, Diesel, Supabase and Flyway, refused layout guesses, and what down scripts drop.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ fn a_journal_that_does_not_fit_its_folder_is_refused() {
     let entry = r#"{"tag": "0000_a", "when": 1}"#;
     for (journal, expected) in [
         (format!("{{\"entries\": [{entry}, {entry}]}}"), "0000_a.sql is listed twice"),
-        (r#"{"entries": [{"tag": "../a", "when": 1}]}"#.to_owned(), "is listed, and is not in the folder"),
+        (r#"{"entries": [{"tag": "../a", "when": 1}]}"#.to_owned(), "is listed, but is not in the folder"),
         (format!("{{\"dialect\": \"sqlite\", \"entries\": [{entry}]}}"), "made for sqlite"),
         (r#"{"entries": []}"#.to_owned(), "it lists no migration"),
         ("{\n<<<<<<< HEAD".to_owned(), "_journal.json:2: "),
@@ -217,7 +217,10 @@ fn flyway_callbacks_run_around_the_files() {
     assert_eq!(statements(&folder.repeatables[1]), around("SELECT 'r'"));
     assert_eq!(statements(&folder.repeatables[2]), ["SELECT 1"]);
     assert_eq!(folder.repeatables[1].up.statements[3].callback.as_deref(), Some("afterEachMigrate.sql"));
-    assert_refused(read(&[("V1__a.sql", SQL), ("afterEachMigrate.sql", "VACUUM")]), "it cannot run in one");
+    assert_refused(
+        read(&[("V1__a.sql", SQL), ("afterEachMigrate.sql", "VACUUM")]),
+        "cannot run in a transaction",
+    );
 }
 
 #[test]
@@ -234,7 +237,7 @@ fn a_channel_moves_its_history_table_and_creates_its_schemas() {
 }
 
 #[test]
-fn a_guess_that_leaves_most_files_out_is_refused() {
+fn a_guessed_layout_that_leaves_most_files_out_is_refused() {
     for (paths, layout) in [
         (["schema.sql", "changes/a.sql", "changes/b.sql"], Layout::Dump),
         (["schema.sql", "versions/a.py", "versions/b.py"], Layout::Dump),

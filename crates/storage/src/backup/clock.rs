@@ -171,14 +171,14 @@ impl Check {
         let skipped = self.skipped.map(|skipped| match self.replay_to() {
             Some(_) => format!(
                 "{}. Replay went past transactions dated after the requested time, to include {} dated before it. To \
-                 leave out both, restore to {}",
+                 leave out both sets, restore to {}",
                 jumped(skipped.after),
                 skipped.count,
                 show(skipped.earliest - 1)
             ),
             None => format!(
                 "{}. Replay stopped at the first transaction dated after the requested time, without {} later ones \
-                 dated before it. A time after {} includes them",
+                 dated before it. To include them, restore to a time after {}",
                 jumped(skipped.after),
                 skipped.count,
                 show(skipped.after.from)

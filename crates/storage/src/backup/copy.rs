@@ -143,7 +143,7 @@ pub async fn holds(store: &Store, tenant: &str, backup: &str) -> Result<bool, St
     }
 }
 
-/// Prepares a new copy, so that [`check_mounted`](super::check_mounted) passes before it holds a backup.
+/// Prepares a new copy, so that [`check_mounted`](super::check_mounted) passes even while the copy is empty.
 pub async fn start_copy(store: &Store) -> Result<(), StoreError> {
     let Some(folder) = store.folder().map(|folder| folder.join(ROOT)) else {
         return Ok(());

@@ -39,7 +39,7 @@ pub async fn missing_key(store: &Store, tenant: &str, backup: &str) -> StoreErro
 pub async fn create_key(store: &Store, tenant: &str, wrapped: &[u8]) -> Result<Vec<u8>, StoreError> {
     create(store, &name(tenant), [header(KIND).as_bytes(), wrapped].concat()).await?;
     let stored = read_key(store, tenant).await?;
-    stored.ok_or_else(|| other("the store accepted the tenant's key, and does not return it"))
+    stored.ok_or_else(|| other("the store accepted the tenant's key but does not return it"))
 }
 
 /// Replaces the encrypted key `old`. Does nothing if it was deleted or replaced meanwhile.

@@ -108,7 +108,7 @@ impl Repository {
             Ok(json) => json,
             Err(_) if self.has_other_key(backup).await? => {
                 let why = format!(
-                    "the tenant's present key opens no object of backup {backup}, so it was made with another one. Keep \
+                    "backup {backup} was made with another key: the tenant's current key decrypts none of it. Keep \
                      a copy of {ROOT}/{}/key, which other backups may need, and put the other key in its place",
                     self.tenant
                 );

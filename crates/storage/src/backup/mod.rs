@@ -212,6 +212,6 @@ fn header(kind: &str) -> String {
 }
 
 fn without_header<'a>(name: &str, kind: &str, object: &'a [u8]) -> Result<&'a [u8], StoreError> {
-    let why = "does not start as version 1 of the format does: it is damaged, or a newer Reeve wrote it";
+    let why = "lacks the header of format version 1: it is damaged, or a newer Reeve wrote it";
     object.strip_prefix(header(kind).as_bytes()).ok_or_else(|| damaged(name, why))
 }

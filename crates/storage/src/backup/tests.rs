@@ -67,11 +67,11 @@ async fn a_corrupted_truncated_swapped_or_missing_object_is_detected() {
         for (fault, bytes) in [
             ("first byte", flipped(0)),
             ("last byte", flipped(intact.len() - 1)),
-            ("cut", Some(intact[..intact.len() - 1].to_vec())),
+            ("truncated", Some(intact[..intact.len() - 1].to_vec())),
             ("empty", Some(Vec::new())),
             ("another object", fs::read(&files[(index + 1) % 3]).ok()),
-            ("another backup's", fs::read(&older[index]).ok()),
-            ("another tenant's", fs::read(&others[index]).ok()),
+            ("another backup's object", fs::read(&older[index]).ok()),
+            ("another tenant's object", fs::read(&others[index]).ok()),
             ("missing", None),
         ] {
             bytes.map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes)).unwrap();
@@ -223,7 +223,7 @@ async fn each_object_is_read_from_the_store_that_has_it_intact() {
 }
 
 #[tokio::test]
-async fn a_backup_that_the_copy_lacks_is_not_damaged_while_the_original_is_down() {
+async fn a_backup_missing_from_the_copy_fails_with_the_error_of_the_original_store() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (original, copy, _) = original_and_copy(&folders, SECRET).await;
     original.copy_to("b_1", &copy).await.unwrap();

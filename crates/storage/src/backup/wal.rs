@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// PostgreSQL's default, with which the agent creates every instance.
+/// PostgreSQL's default segment size. The agent creates every instance with it.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 const SEGMENTS_PER_ID: u64 = (1 << 32) / SEGMENT_BYTES;
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-/// Space that is preallocated after the end of a growing file. More is taken when less than half is left.
+/// Space that is preallocated after the end of a growing file. More is allocated when less than half is left.
 const AHEAD_BYTES: u64 = 4 << 20;
 const BLOCK_BYTES: u64 = 512;
 

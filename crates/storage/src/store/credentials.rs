@@ -55,7 +55,8 @@ impl Keys {
             true => Ok(std::env::var(name).ok().filter(|text| !text.is_empty()).map(Zeroizing::new)),
         };
         let none = || {
-            let what = "there is no access key: neither files in backup.s3 nor AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+            let what = "there is no access key: provide key files in backup.s3, or set \
+                        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
             StoreError::new(Reason::Credentials, what)
         };
         let has_files = !settings.access_key_file.as_os_str().is_empty();

@@ -102,7 +102,7 @@ impl ObjectStore for Folder {
         payload: PutPayload,
         options: PutOptions,
     ) -> object_store::Result<PutResult> {
-        // A task keeps the handle open until the write ends, also if the caller stops waiting.
+        // A task keeps the handle open until the write ends, even if the caller stops waiting.
         let put = tokio::spawn(self.clone().put(name.clone(), payload, options));
         put.await.map_err(|error| wrap(failed(&self.path, error)))?
     }

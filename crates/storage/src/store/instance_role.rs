@@ -112,7 +112,7 @@ fn instance(settings: &S3Settings) -> Result<AmazonS3Builder, String> {
 
 /// Refuses an address to which a token would cross the network in plain text.
 fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
-    let url = Url::parse(address).map_err(|error| format!("its endpoint is no URL: {error}"))?;
+    let url = Url::parse(address).map_err(|error| format!("its endpoint is not a URL: {error}"))?;
     let is_local = is_loopback(url.host()) || url.host_str().is_some_and(|host| local_hosts.contains(&host));
     match url.scheme() == "https" || is_local {
         true => Ok(url),
@@ -139,7 +139,7 @@ impl CredentialProvider for InstanceRole {
         let keys = match header.is_some_and(|header| header.iter().any(u8::is_ascii_control)) {
             // `object_store` would panic on such a header value.
             true => Err(format!(
-                "the file of {HEADER_FILE} has a line break or another control character; remove it"
+                "the file named by {HEADER_FILE} has a line break or another control character; remove that character"
             )),
             false => self
                 .keys

@@ -20,7 +20,7 @@ impl Location {
         if let Some(path) = url.strip_prefix("file://") {
             return match path.starts_with('/') {
                 true => Ok(Location::Folder(path.into())),
-                false => Err(format!("{url:?} is not file:///a/folder")),
+                false => Err(format!("{url:?} does not have the form file:///a/folder")),
             };
         }
         let Some(rest) = url.strip_prefix("s3://") else {
@@ -29,7 +29,7 @@ impl Location {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.contains(['@', ':']) {
             // Do not quote the URL: it may hold a key.
-            return Err("an s3:// URL holds no keys and no port; see backup.s3".to_owned());
+            return Err("an s3:// URL must not contain keys or a port; see backup.s3".to_owned());
         }
         let is_word = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_word) {

@@ -32,7 +32,7 @@ use self::s3::Bucket;
 pub use self::settings::{Inline, S3Settings};
 pub use self::upload::Upload;
 
-/// The objects at one [`Location`]. Open it for each operation: a folder cannot be unmounted while its store is open.
+/// The objects at one [`Location`]. Open it anew for each operation, because an open store blocks unmounting.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,

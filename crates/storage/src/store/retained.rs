@@ -92,7 +92,7 @@ fn classify(status: u16, page: &str) -> Result<ObjectLock, StoreError> {
 
 fn lock_headers(until: SystemTime) -> Result<HeaderMap, StoreError> {
     let invalid = |error: &dyn std::error::Error| {
-        StoreError::new(Reason::Settings, format!("the end of the retention: {error}"))
+        StoreError::new(Reason::Settings, format!("invalid retention date: {error}"))
     };
     let until = jiff::Timestamp::try_from(until).map_err(|error| invalid(&error))?;
     let date = HeaderValue::try_from(format!("{until:.0}")).map_err(|error| invalid(&error))?;

@@ -103,7 +103,7 @@ impl Upload {
         self.count += 1;
         if self.count > PARTS_MAX {
             let what =
-                format!("a backup of more than {PARTS_MAX} parts of {PART_BYTES} bytes cannot be kept");
+                format!("a backup of more than {PARTS_MAX} parts of {PART_BYTES} bytes cannot be uploaded");
             return Err(StoreError::new(Reason::Full, what));
         }
         while self.in_flight.len() >= IN_FLIGHT_MAX {

@@ -1,4 +1,4 @@
-//! The sender against an HTTPS server that demands a client certificate and a token.
+//! Tests the webhook sender against an HTTPS server that demands a client certificate and a token.
 
 use std::process::Command;
 

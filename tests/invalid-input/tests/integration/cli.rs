@@ -70,7 +70,7 @@ fn folders() -> impl Iterator<Item = CliCase> {
     let expected_text = [
         ["version 2 is missing", "number them"],
         ["version 1 is listed twice", "number them"],
-        ["V001__people.sql was changed", "put it back"],
+        ["V001__people.sql was changed", "revert the file"],
         ["is outside the folder", "put it inside"],
     ];
     spoilt().into_iter().zip(expected_text).map(|((channel, _), [what, next])| {

@@ -144,7 +144,7 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     if layout == Layout::Flyway {
         let other = ", (8, '2', 'hotfix', 'SQL', 'V2__hotfix.sql', 0, '', now(), 0, true)";
         fs::write(file.path(), dump("", other))?;
-        app.expect(&command, 8, &["is V2__hotfix.sql, and the channel's is V2__b"])?;
+        app.expect(&command, 8, &["is named V2__hotfix.sql, but the channel's is V2__b"])?;
     }
     fs::write(file.path(), dump("", ""))?;
     app.expect(&command, 0, &[])?;

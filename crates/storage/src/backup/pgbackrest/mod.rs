@@ -1,4 +1,4 @@
-//! What the agent and the CLI both need to restore a server with pgBackRest. Each runs the programs in its own way.
+//! Helpers for restoring a server with pgBackRest, shared by the agent and the CLI.
 //!
 //! ```text
 //! FOLDER/pgbackrest.conf    the repository and its passphrase

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_issuing_ca_needs_the_roots_own_key_and_never_outlives_it() {
+    fn an_issuing_ca_must_be_signed_with_the_root_key_and_never_outlives_the_root() {
         let now = SystemTime::now();
         let root = ca::root("hospital", now).unwrap();
         let end = |pem: &str| certificates(pem)[0].not_after;

@@ -97,7 +97,7 @@ pub enum Error {
     Expired,
     #[error("the root CA has expired")]
     RootExpired,
-    #[error("it is not the key of the cluster's root CA")]
+    #[error("the given key is not the key of the cluster's root CA")]
     WrongRootKey,
     #[error("the system's random number generator failed")]
     Randomness,
@@ -156,7 +156,7 @@ pub fn issuing_for(
     Ok(Authority { cert_pem: cert.pem(), key_pem: Zeroizing::new(key.serialize_pem()) })
 }
 
-/// An issuing CA that is open for signing, with the roots that its chains carry.
+/// An issuing CA with its decrypted key, and the roots to append to each chain that it issues.
 pub struct Issuer {
     signer: rcgen::Issuer<'static, KeyPair>,
     not_after: SystemTime,
@@ -164,7 +164,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Opens an issuing CA from its PEM key. The caller decrypts the key, and discards it afterwards.
+    /// Loads an issuing CA from its PEM key. The caller decrypts the key, and discards it afterwards.
     pub fn new(issuing_cert_pem: &str, issuing_key_pem: &str, root_pem: &str) -> Result<Issuer, Error> {
         let cert = credentials::certificates(issuing_cert_pem, "issuing CA")?;
         let not_after = Certificate::read(&cert[0])?.not_after;

@@ -39,7 +39,7 @@ pub enum Error {
     Spiffe(#[from] spiffe::Error),
     #[error("certificate was not issued for {0}")]
     Usage(&'static str),
-    #[error("certificate belongs to cluster {found:?}, this is {expected:?}")]
+    #[error("certificate belongs to cluster {found:?}, but this cluster is {expected:?}")]
     Cluster { found: String, expected: String },
     #[error("{found} answered where {expected} was expected")]
     Peer { found: String, expected: String },

@@ -63,7 +63,7 @@ impl Default for Tuning {
     }
 }
 
-/// The largest message either side takes; set it on generated clients and servers.
+/// The largest gRPC message that a client or a server accepts. Set it on the generated clients and servers.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 2;

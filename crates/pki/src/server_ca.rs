@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_gives_the_certificates_and_nothing_else() {
+    fn only_the_certificates_are_extracted_from_each_file_format() {
         let made = rcgen::generate_simple_self_signed(["ca.example".to_owned()]).unwrap();
         let (pem, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         let utf16 = format!("\u{feff}{pem}");

@@ -33,13 +33,13 @@ pub enum Error {
     Scheme,
     #[error("identity needs exactly a cluster, a kind and a name")]
     Shape,
-    #[error("cluster name {0:?} must be 1 to 63 of a-z, 0-9 and -")]
+    #[error("cluster name {0:?} must have 1 to 63 characters from a-z, 0-9 and -")]
     Cluster(String),
     #[error("kind {0:?} is not one of node, agent, svc, person, sso, token")]
     Kind(String),
-    #[error("name {0:?} must be 1 to 63 of a-z, 0-9 and -")]
+    #[error("name {0:?} must have 1 to 63 characters from a-z, 0-9 and -")]
     Name(String),
-    #[error("node number {0:?} must be a plain decimal number from 1")]
+    #[error("node number {0:?} must be a plain decimal number of at least 1")]
     Node(String),
 }
 

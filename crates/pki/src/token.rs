@@ -28,7 +28,7 @@ pub struct JoinToken {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("join token must look like jt_<id>_<secret>_<pin>, {TOKEN_CHARS} characters")]
+    #[error("join token must look like jt_<id>_<secret>_<pin> and have {TOKEN_CHARS} characters")]
     Shape,
     #[error("join token's {0} is damaged; ask for a new token")]
     Part(&'static str),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_printed_token_reads_back() {
+    fn a_printed_token_can_be_parsed() {
         let token = token();
         let again = JoinToken::parse(&token.to_string()).unwrap();
         assert_eq!((again.id(), again.pin()), (token.id(), token.pin()));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_padded_token_is_refused() {
+    fn a_truncated_or_padded_token_is_refused() {
         let text = token().to_string();
         for cut in 0..text.len() {
             assert!(JoinToken::parse(&text[..cut]).is_err());

@@ -8,7 +8,7 @@ use arrayvec::ArrayString;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Milliseconds since the Unix epoch, as the leader wrote them into a log entry. An entry's time never decreases.
+/// Milliseconds since the Unix epoch, as the leader wrote them into a log entry. They never decrease along the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp(pub u64);
 
@@ -175,7 +175,7 @@ impl<T, E: fmt::Display, P: FnOnce(&str) -> Result<T, E>> Visitor<'_> for Text<P
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text")
+        f.write_str("a string")
     }
 
     fn visit_str<D: de::Error>(self, text: &str) -> Result<T, D> {

@@ -35,7 +35,7 @@ pub struct Parts<'a> {
     pub ciphertext: &'a [u8],
 }
 
-/// The parts during decoding. Bytes are borrowed if they were written as a byte string, and copied if as an array.
+/// The parts during decoding. A field that was encoded as a byte string is borrowed; an array is copied.
 #[derive(Deserialize)]
 #[serde(rename = "Sealed", deny_unknown_fields)]
 struct DecodedParts<'a> {
@@ -97,7 +97,7 @@ impl<'de> Deserialize<'de> for Sealed {
             aad: &read.aad,
             ciphertext: &read.ciphertext,
         };
-        Sealed::new(parts).ok_or_else(|| de::Error::custom("a sealed secret of gigabytes"))
+        Sealed::new(parts).ok_or_else(|| de::Error::custom("an encrypted secret exceeds 4 GiB"))
     }
 }
 

@@ -63,7 +63,7 @@ macro_rules! word {
 }
 
 word!(
-    /// A tenant's short name: a-z, 0-9 and '-', not at either end, 1 to 40 characters.
+    /// A tenant's short name: 1 to 40 characters from a-z, 0-9 and '-'. It cannot start or end with '-'.
     Slug
 );
 word!(
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn header_and_subject_claims_are_read_and_shown_alike() {
+    fn header_and_subject_claims_are_parsed_and_formatted() {
         let header = Claim::header("X-Tenant:  cho-ray ");
         assert_eq!(header.map(|c| c.key()), Ok("x-tenant: cho-ray".to_owned()));
         assert!(Claim::header("no colon").is_err());

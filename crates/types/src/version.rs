@@ -40,7 +40,7 @@ pub const FIRST: u32 = 1;
 // The three versions below predate `OLDEST`, but are still needed: a node's version is 0 until it has applied `Found`,
 // and until then it writes the older layouts.
 
-/// From this version on, a node's snapshot holds State in pieces.
+/// From this version on, a node's snapshot stores the registry's `State` in separately encoded pieces.
 pub const PIECES: u32 = 5;
 /// From this version on, a node's archive appends its blocks to a separate file.
 pub const BLOCK_FILE: u32 = 6;

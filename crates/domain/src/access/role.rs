@@ -1,4 +1,4 @@
-//! Authorization: roles, actions, and which role may do what. `decide` decides one request.
+//! Authorization: roles, actions, and which role may do what. `decide` permits or denies one request.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ pub enum Action {
     CreateReadOnlyLogin,
     /// Getting a login of one's own with the privileges of a tenant's application.
     CreateReadWriteLogin,
-    /// Step orders, reports and heartbeats of an agent's own instance.
+    /// Receiving steps to run, and sending reports and heartbeats, for an agent's own instance.
     ServeAsAgent,
     /// Renewing one's own certificate, and reading one's own identity.
     KnowSelf,

@@ -38,7 +38,7 @@ pub struct Checkpoints {
     pub last: Option<Written>,
     /// A caller waits for a checkpoint that covers this revision.
     pub requested: Option<Revision>,
-    /// Why the first attempt since the last checkpoint or request failed.
+    /// The error of the first failed attempt since a checkpoint was last written or requested.
     pub failure: Option<String>,
 }
 

@@ -1,10 +1,11 @@
 //! The audit logs: the registry's own, and the store that keeps PostgreSQL's audit records.
 //!
-//! The registry's log has one record per change, written by the same command and chained by hash. Others add a record
-//! with [`append`] and check a chain with [`Verifier`]. Nothing here changes or removes a record.
-//!
 //! The registry's log has one record per change. The command that makes the change also writes the record, and the
 //! records are chained by hash. Other modules add a record with [`append`] and check a chain with [`Verifier`].
+//! Nothing here changes or removes a record.
+//!
+//! ```text
+//! leaf  = SHA-256(0x00 | canonical bytes)
 //! chain = SHA-256(0x02 | previous chain | leaf)          one chain for "fleet", and one for each tenant
 //! ```
 //!

@@ -37,8 +37,8 @@ pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
 pub const NO_KEY: &str = "BACKUP_KEY";
-/// The most backups of one tenant. No policy keeps this many;
-/// a legal hold takes ten years of daily backups to reach it.
+/// The most backups of one tenant. No policy keeps this many. Under a legal hold, daily backups reach this limit after
+/// about ten years.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -88,7 +88,7 @@ pub struct BackupRef {
     pub id: BackupId,
 }
 
-/// A backup that was stored and read back.
+/// A backup that was stored and then verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Backup {
@@ -107,7 +107,7 @@ pub struct Backup {
     /// which comes from the dump's migration history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_version: Option<u32>,
-    /// The result of the last attempt to restore it. `None`: it has only been read back.
+    /// The result of the last attempt to restore it. `None`: it has only been verified by reading it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<verify::Load>,
     /// The backup has been copied to the store that mirrors its own store. See [`store::copy`].

@@ -1,4 +1,4 @@
-//! The operations that check a backup: by reading it back, or by restoring it to a scratch database (a drill).
+//! The operations that check a backup: by reading it in full, or by restoring it to a scratch database (a drill).
 
 use serde::{Deserialize, Serialize};
 

@@ -84,7 +84,7 @@ pub enum Order {
     Switch(Gate),
     Finish(Gate),
     Revert(Gate),
-    /// The actor uses the roots and the issuing CA of the stage that began at this revision.
+    /// Confirms that the actor uses the roots and the issuing CA of the stage that began at this revision.
     Confirm(Revision),
 }
 

@@ -1,4 +1,4 @@
-//! The checks that hold for all tenants at once.
+//! The compliance checks that apply to the whole fleet, not to one tenant.
 
 use super::{AGE_MAX_MS, Check, Observation, Outcome, age, limit_of, passed_if};
 use crate::audit::checkpoint::{self, Lock};
@@ -12,7 +12,10 @@ pub fn fleet(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Check> {
     let days = state.checkpoints.settings().retention_days;
     let retention = passed_if(
         days >= checkpoint::RETENTION_DAYS_DEFAULT,
-        format!("records are kept for {days} days, and six years are {}", checkpoint::RETENTION_DAYS_DEFAULT),
+        format!(
+            "records are kept for {days} days, and six years ({} days) are required",
+            checkpoint::RETENTION_DAYS_DEFAULT
+        ),
     );
     vec![
         Check::of("key_age", key_ages(state, founded, now)),
@@ -89,7 +92,8 @@ fn key_ages(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Observatio
     ];
     let one = |(kind, what, limit_ms): (Kind, &str, u64)| {
         let current = state.keys.ring.as_ref().and_then(|ring| ring.current(kind));
-        // The cluster's first key has no creation time. For a kind of key that was never rotated, use the cluster's.
+        // The cluster's first key has no creation time. For a kind of key that was never rotated, use the time at which
+        // the cluster was created.
         let rotated = current.filter(|key| key.generation > 0).map(|key| key.created);
         match rotated.or(founded) {
             Some(since) => age(what, since, limit_ms, now),

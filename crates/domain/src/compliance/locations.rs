@@ -69,7 +69,7 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
                 kind: "former sink",
                 name: sink.url.clone(),
                 region: Some(sink.region.clone()),
-                detail: format!("it got rows of {name}, and may have kept them"),
+                detail: format!("the sink received rows of {name}, and may have kept them"),
             });
         }
     }
@@ -108,7 +108,7 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
     all
 }
 
-/// The stores that the members of its present and former groups have sent PostgreSQL's audit records to.
+/// The stores to which the members of the tenant's present and former groups have sent PostgreSQL's audit records.
 fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
     let created = if was_undeleted { family.created.unwrap_or(Stamp(0)) } else { tenant.created };

@@ -2,7 +2,7 @@
 //!
 //! A check passes only on evidence. Where the evidence is missing or old, it is "not checked".
 //!
-//! This module reads the data of all the others, and none of them uses it.
+//! This module reads the data of all other modules, and no other module depends on it.
 
 pub mod data_access;
 mod fleet;
@@ -16,7 +16,7 @@ pub use tenant::{Observed, TenantReport, tenant};
 use crate::backup::DAY_MS;
 use crate::ids::Stamp;
 
-/// The age above which a key, a password or a drill fails when no schedule gives a limit.
+/// The maximum age of a key, a password or the last drill, if no schedule sets a lower limit.
 const AGE_MAX_MS: u64 = 366 * DAY_MS;
 
 /// One line of a report.

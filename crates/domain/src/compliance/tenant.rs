@@ -113,7 +113,7 @@ fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observat
             Some((Outcome::Passed, _)) => {
                 (Outcome::Passed, "the primary admits TLS only, and has no session without it".to_owned())
             }
-            _ => (Outcome::NotChecked, "no recent isolation check without findings".to_owned()),
+            _ => (Outcome::NotChecked, "no isolation check has passed recently".to_owned()),
         });
     }
     all.extend(from_health(conditions, "ready", Outcome::NotChecked));
@@ -154,7 +154,9 @@ fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
                 attested.evidence
             ),
         ),
-        (_, None) => (Outcome::NotChecked, format!("the agent of {name} cannot tell")),
+        (_, None) => {
+            (Outcome::NotChecked, format!("the agent of {name} cannot tell whether its disks are encrypted"))
+        }
     }
 }
 
@@ -180,7 +182,7 @@ fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
     } else if catalog.lacks_key() {
         "a later one cannot be read without the tenant's key"
     } else if catalog.replaced.is_some() {
-        "is from before a restore or a move replaced the database"
+        "was taken before a restore or a move replaced the database"
     } else if every_ms == 0 || backup::store::for_tenant(state, tenant).is_none() {
         "no more are scheduled"
     } else {
@@ -242,8 +244,9 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
     let fleet = state.audit_store.used.last().and_then(|used| used.find(state));
     let fleet = fleet
         .map_or_else(String::new, |store| format!(" and in store {} in region {}", store.name, store.region));
-    let evidence =
-        format!("not counted: the registry's own records of it, which are on every registry node{fleet}");
+    let evidence = format!(
+        "not counted: the registry's own records of the tenant, which are on every registry node{fleet}"
+    );
     all.push((Outcome::Passed, evidence));
     all
 }
@@ -276,7 +279,8 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
         && versions::lacks_repeatables(state, tenant)
     {
         let evidence = format!(
-            "its channel audits tables, and the latest push has not reached it; run `reeve tenant migrate {}`",
+            "the tenant's channel audits tables, but the latest push has not reached the tenant; \
+             run `reeve tenant migrate {}`",
             tenant.slug
         );
         all.push((Outcome::Failed, evidence));

@@ -1,7 +1,8 @@
 //! Regions, and groups of PostgreSQL instances that host tenants' databases.
 //!
-//! Other modules choose a group with [`place`] and [`check_fits`], ask `external::features` what works on a group, and
-//! ask `liveness` whether its agents send heartbeats. Failover is in `replication`.
+//! Other modules choose a group with [`place`] and [`check_fits`]. They use `external::features` to find out which
+//! features work on a group, and `liveness` to find out whether its agents send heartbeats. Failover is in
+//! `replication`.
 
 pub mod admission;
 pub mod config;

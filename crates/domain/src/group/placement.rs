@@ -13,9 +13,10 @@ use crate::schema;
 use crate::tenant::{Class, Create, Tenant};
 use crate::values::Name;
 
-/// Chooses the group for a new database. The group must be in the home region and the requested zone, be ready and
-/// unfenced, send heartbeats, and have capacity. Its members must all be in regions that the tenant allows, and its
-/// agent must support the schema and the locale. Groups that span zones come first, then the emptiest.
+/// Chooses the group for a new database. The group must be in the home region and the requested zone, must be ready and
+/// unfenced, and must have capacity. All its members must be in regions that the tenant allows. Its primary's agent
+/// must be sending heartbeats, and must support the schema and the locale. Groups that span zones are preferred, and
+/// then the emptiest group.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);

@@ -20,7 +20,8 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
-/// The allowed thresholds for slow statements. Agents find them by sampling, which would miss most shorter ones.
+/// The allowed thresholds for slow statements. Agents find slow statements by sampling, which would miss most
+/// statements below the minimum.
 pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
 /// When PostgreSQL may be restarted automatically.

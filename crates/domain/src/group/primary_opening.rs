@@ -14,7 +14,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The capability that an agent reports if it confirms admission. Without it, clients are sent to a primary at once.
+/// The capability that an agent reports if it confirms admission. If a primary's agent lacks it, clients are sent to
+/// that primary without waiting.
 pub const CAPABILITY: &str = "confirm_admission";
 
 /// The tenants whose admission a group's primary has yet to confirm, with the revision that it must confirm for them.

@@ -151,7 +151,7 @@ fn checks_first(command: &Command) -> Option<Change> {
     }
 }
 
-/// What a change is compared with afterwards.
+/// What is recorded of the state before a change, to compare with the state after it.
 struct Baseline {
     object: Hash,
     /// The tenants that the change may affect, with their resolutions before it.

@@ -97,7 +97,7 @@ mod tests {
     fn a_send_that_spans_a_whole_check_interval_is_stalled_despite_other_traffic() {
         let line = ConnectionHandle::default();
         let send = || line.clone().in_flight();
-        assert!(!line.check_stalled() && !line.check_stalled(), "nothing is sent");
+        assert!(!line.check_stalled() && !line.check_stalled(), "an idle connection is not stalled");
         let slow = send();
         assert!(!line.check_stalled(), "the send may have just begun");
         drop(send());

@@ -30,7 +30,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached, PermitLimit};
 use crate::spiffe::{Kind, SpiffeId};
 
-/// How many over-limit connections are admitted just to be told of the limit, in total and from one network.
+/// How many over-limit connections are accepted only to receive an error, in total and from one network.
 const REJECTING_MAX: usize = 256;
 const REJECTING_PER_ADDRESS: usize = 64;
 /// The extra slots for agents and nodes, in total and for one principal. The process needs file descriptors for these

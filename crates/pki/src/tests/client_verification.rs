@@ -65,21 +65,21 @@ async fn expired_and_not_yet_valid_certificates_are_refused() {
 }
 
 #[tokio::test]
-async fn forged_shapes_are_refused() {
+async fn certificates_with_wrong_names_or_usages_are_refused() {
     let ours = "spiffe://hospital/svc/ehr";
     let cases: [(&str, &[&str], &[Eku]); 8] = [
         ("two names", &[ours, "spiffe://hospital/person/linh"], &[Eku::ClientAuth]),
         ("one name twice", &[ours, ours], &[Eku::ClientAuth]),
         ("a second, foreign name", &[ours, "https://example.org"], &[Eku::ClientAuth]),
         ("no name", &[], &[Eku::ClientAuth]),
-        ("servers only", &[ours], &[Eku::ServerAuth]),
+        ("server usage only", &[ours], &[Eku::ServerAuth]),
         ("no usage", &[ours], &[]),
-        ("another cluster", &["spiffe://clinic/svc/ehr"], &[Eku::ClientAuth]),
-        ("no grammar", &["spiffe://hospital/svc/ehr/root"], &[Eku::ClientAuth]),
+        ("another cluster's name", &["spiffe://clinic/svc/ehr"], &[Eku::ClientAuth]),
+        ("a malformed SPIFFE id", &["spiffe://hospital/svc/ehr/root"], &[Eku::ClientAuth]),
     ];
     for (what, uris, uses) in cases {
         let outcome = knock(ClientAuth::Required, |c| Some(c.forged(uris, uses))).await;
-        assert!(outcome.is_err(), "{what} passed as {outcome:?}");
+        assert!(outcome.is_err(), "a certificate with {what} was accepted as {outcome:?}");
     }
     let honest = knock(ClientAuth::Required, |c| Some(c.forged(&[ours], &[Eku::ClientAuth]))).await;
     assert_eq!(
@@ -170,7 +170,7 @@ async fn a_connection_without_a_handshake_times_out() {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_serves_the_next_handshake() {
+async fn a_renewed_certificate_is_used_in_the_next_handshake() {
     let cluster = Cluster::new("hospital");
     let credentials = cluster.credentials(&cluster.node(1));
     let addr = serve(&credentials, ClientAuth::Required).await;

@@ -73,7 +73,7 @@ fn serials_are_twenty_random_bytes_and_certificates_are_backdated() {
         assert!(seen.insert(issued.serial));
         let read = Certificate::read(&chain(&leaf)[0]).unwrap();
         assert_eq!(read.not_after.duration_since(read.not_before).unwrap(), HOUR + ca::SKEW);
-        assert_eq!(chain(&leaf).len(), 3, "leaf, issuing, root");
+        assert_eq!(chain(&leaf).len(), 3, "the chain holds the leaf, the issuing CA and the root");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A server that shows whatever chain it is given.
+/// Starts a server that presents the given chain, valid or not.
 async fn impostor(cluster: &Cluster, leaf: &Leaf) -> SocketAddr {
     let key = PrivateKeyDer::from_pem_slice(leaf.key.as_bytes()).unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider())
@@ -48,7 +48,7 @@ async fn impostors_are_refused() {
         ("another cluster", cluster.forged(&["spiffe://clinic/node/1"], &both)),
         ("two names", cluster.forged(&[node, "spiffe://hospital/node/2"], &both)),
         (
-            "postgres",
+            "a PostgreSQL certificate",
             cluster.leaf_at("agent/a", &Usage::Postgres { hosts: vec!["127.0.0.1".into()] }, HOUR, now()),
         ),
     ];
@@ -72,11 +72,11 @@ async fn a_pin_trusts_only_the_pinned_root() {
     let other = token::pin_of(&Cluster::new("hospital").root.cert_pem).unwrap();
     assert!(dial(&pinned(other).unwrap(), addr).await.is_err());
     let issuing = token::pin_of(&cluster.issuing.cert_pem).unwrap();
-    assert!(dial(&pinned(issuing).unwrap(), addr).await.is_err(), "an issuing CA is no root");
+    assert!(dial(&pinned(issuing).unwrap(), addr).await.is_err(), "an issuing CA was accepted as a root");
 }
 
 #[tokio::test]
-async fn a_chain_that_includes_the_pinned_root_without_its_signature_is_refused() {
+async fn a_chain_that_includes_the_pinned_root_but_was_not_signed_by_it_is_refused() {
     let cluster = Cluster::new("hospital");
     let pin = token::pin_of(&cluster.root.cert_pem).unwrap();
     let rogue = Cluster::new("hospital");

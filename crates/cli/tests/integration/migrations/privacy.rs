@@ -207,7 +207,7 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         0,
         &["1 of these may access such tables: function public.unseen()"],
     )?;
-    app.expect("compliance report audited", 10, &["the latest push has not reached it"])?;
+    app.expect("compliance report audited", 10, &["the latest push has not reached the tenant"])?;
     app.expect("rollout start audited --wait", 0, &[])?;
 
     let uses = async |slug: &str| {

@@ -170,8 +170,8 @@ impl Command {
     }
 }
 
-/// Whether a principal enrolled with a join token. Only such an admin keeps access when tokens expire and the identity
-/// provider is down.
+/// Whether a principal enrolled with a join token. Only an admin who enrolled that way keeps access when API tokens
+/// have expired and the identity provider is down.
 pub fn is_enrolled(state: &State, principal: &str) -> bool {
     !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
 }

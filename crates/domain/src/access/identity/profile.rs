@@ -12,7 +12,8 @@ use crate::machine::state::{Change, State};
 
 /// The longest name or address.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The most former addresses kept per principal. The oldest stay, so that frequent changes cannot erase them.
+/// The most former addresses kept per principal. The oldest are kept, so a person cannot erase one by changing their
+/// address many times.
 const FORMER_EMAILS_MAX: usize = 16;
 
 /// A person's name and e-mail address. People may be able to choose these, so they grant no rights.

@@ -36,7 +36,8 @@ pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
-    /// The person has lost access, in addition to being signed out. The unused approvals that the person gave expire.
+    /// Whether the person has lost access and was not merely signed out. If so, the unused approvals that the person
+    /// gave expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
 }

@@ -48,8 +48,8 @@ pub struct Request {
     pub tenant: Option<TenantId>,
     /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// The affected tenants. Of several that policies treat alike, only one is listed. Policies about approvers are
-    /// evaluated against this list.
+    /// The affected tenants. If policies cannot distinguish several tenants, only one of them is listed. Policies about
+    /// approvers are evaluated against this list.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,

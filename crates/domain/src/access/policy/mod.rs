@@ -37,7 +37,8 @@ pub struct Policies {
     pub digest: Hash,
     /// When `documents` last changed.
     pub changed: Revision,
-    /// Tenants that were deleted while policies existed. The policies still protect their operations and audit records.
+    /// Tenants that were deleted while policies existed. The policies still apply to these tenants' operations and
+    /// audit records.
     pub deleted: OrdMap<TenantId, Resource>,
     pub approvals: OrdMap<ApprovalId, Arc<Approval>>,
     /// When each admin was last recovered with the root key.

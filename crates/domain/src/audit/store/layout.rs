@@ -4,7 +4,7 @@
 //! audit/marker                                                           shows that the folder is mounted
 //! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   a segment with one of its parts
 //! audit/postgres/2026-12-29/server/…                                     the same for a part without a tenant
-//! audit/members/MEMBER/ENTRY.v1                                          a segment without parts, written last
+//! audit/members/MEMBER/ENTRY.v1                                          the segment without any part, written last
 //! ```
 //!
 //! A segment is a batch of one member's audit records, divided into parts by tenant. Each object except the marker is

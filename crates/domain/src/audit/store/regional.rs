@@ -109,7 +109,7 @@ pub(crate) fn region_of<'a>(state: &'a State, group: &'a Group, member: &Name) -
     own.unwrap_or(&group.region)
 }
 
-/// Every store that has been written to: the fleet's, the present one first, and then the regions'.
+/// Every store that has been written to: first the fleet's stores, newest first, and then the regional stores.
 pub fn all(state: &State) -> Vec<&UsedStore> {
     distinct(state.audit_store.used.iter().rev().chain(&state.audit_regions.used))
 }
@@ -119,7 +119,7 @@ pub fn holding<'a>(state: &'a State, region: Option<&Name>) -> Vec<&'a UsedStore
     region.map_or_else(|| all(state), |region| written_since(state, region, Stamp(0)))
 }
 
-/// The stores that a region's records have gone to since a time, its own first.
+/// The stores that a region's records have gone to since `since`. The region's own stores come first.
 pub(crate) fn written_since<'a>(state: &'a State, region: &Name, since: Stamp) -> Vec<&'a UsedStore> {
     let known = &state.audit_regions;
     let assignments = known.assignments.get(region).map_or(&[][..], Vec::as_slice);

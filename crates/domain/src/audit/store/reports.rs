@@ -12,7 +12,7 @@ use crate::values::Name;
 pub const CAPABILITY: &str = "audit_log";
 /// The audit action and the report kind for a use of `reeve-agent psql`.
 pub const EMERGENCY_ACCESS: &str = "EMERGENCY ACCESS";
-/// An older report counts as missing.
+/// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;
 /// The most members that one caveat names.
 const NAMED_MAX: usize = 5;
@@ -26,9 +26,9 @@ pub struct Report {
     pub gaps: Vec<String>,
     /// Who last opened psql as superuser, if that was in the last hour.
     pub emergency_access: Option<String>,
-    /// Since when the member has had segments waiting, with none being stored.
+    /// The time since which the member's segments have been waiting without any of them being stored.
     pub stalled_since: Option<Stamp>,
-    /// It has more segments than it could send.
+    /// The member has more segments waiting than it was able to send.
     pub has_backlog: bool,
     /// Why the last attempt to store its segments failed.
     pub error: String,
@@ -68,8 +68,8 @@ pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now:
         let cause = match reports.of(&member.name, now) {
             _ if is_providers => "whose server is external: its log is the provider's",
             _ if !member.facts.steps.contains(CAPABILITY) => "whose agent is too old to record them",
-            None => "which has not reported lately, so its newest are missing",
-            Some(report) if report.has_backlog => "which has more waiting for the store than it could send",
+            None => "which has not reported lately, so its newest records are missing",
+            Some(report) if report.has_backlog => "which has more records waiting than it could send",
             Some(_) => continue,
         };
         if is_concerned(&member) {

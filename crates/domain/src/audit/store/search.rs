@@ -57,7 +57,7 @@ fn rfc3339<S: Serializer>(time: &Stamp, to: S) -> Result<S::Ok, S::Error> {
 /// Orders all events: by time, then by id.
 pub type Key = (Stamp, String);
 
-/// The key below all events of a millisecond.
+/// A key that sorts before all events of this millisecond.
 pub fn start_of(time: Stamp) -> Key {
     (time, String::new())
 }

@@ -136,7 +136,7 @@ pub fn slug_of<'a>(state: &'a State, tenant: &TenantId) -> Result<&'a Slug, Refu
     }
 }
 
-/// When the last backups of a deleted tenant expire. `None` if it exists, or is under a legal hold.
+/// When the last backups of a deleted tenant expire. `None` if the tenant is not deleted, or is under a legal hold.
 pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
     let deleted = get(state, tenant).filter(|deleted| !deleted.legal_hold)?;
     Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
@@ -158,7 +158,8 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
         return;
     };
     let was_suspended = tenant.status == tenant::Status::Suspended;
-    // Undelete needs a backup store, so record nothing without one. The cluster version may even predate backups.
+    // Undelete needs a backup store, so record nothing without one. A cluster without a store may even be at a version
+    // that has no backup catalogs.
     if !state.backup_stores.is_empty() {
         super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
     }

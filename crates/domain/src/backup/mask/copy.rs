@@ -48,7 +48,7 @@ pub struct SetExpiry {
     pub go_live: bool,
 }
 
-/// Deletes a copy, if it is still due.
+/// Deletes an expired copy. Does nothing if the copy is no longer due for deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExpireCopy {

@@ -278,8 +278,8 @@ pub(super) fn into_new_tenant(
         create.encrypted = state.encryption.tenants.contains(original);
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
-    // If no region of the tenant has a group for a copy, fall back to the region that the original is in. The original
-    // may have been recovered there after its home region was lost.
+    // If none of the tenant's regions has a group that can host the copy, use the region that the original is in now.
+    // The original may have been recovered there after its home region was lost.
     let fallback = match &restore.purpose {
         Purpose::NewTenant(Some(original))
             if state.cluster.version >= crate::cluster::version::RELEASE_0_3 =>

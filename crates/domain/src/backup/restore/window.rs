@@ -154,7 +154,8 @@ pub fn why_closed_of(state: &State, id: &TenantId, now: Stamp) -> Option<String>
     }
 }
 
-/// The part of a tenant's window that holds a time, in microseconds since the Unix epoch. A refusal names the window.
+/// The part of a tenant's window that contains a time, given in microseconds since the Unix epoch. If no part does, the
+/// refusal lists the times that can be restored.
 pub(crate) fn part_at<'a>(
     state: &'a State,
     tenant: &TenantId,
@@ -215,7 +216,8 @@ fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     })
 }
 
-/// The archive from which to recover a tenant of a lost group, unless its last backup is newer.
+/// The archive from which to recover a tenant of a lost group. `None` if the archive ends before the tenant's last
+/// backup, or before the tenant arrived on the group.
 pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
     let archive = wal_archive::of(state, group).iter().rfind(|a| !a.ranges().is_empty())?;
     let reported_end = archive.ranges().last()?.until;

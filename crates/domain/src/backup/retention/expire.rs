@@ -70,7 +70,7 @@ pub(crate) fn expired_backups<'a>(
         .into_iter()
         .filter(|(backup, reason)| reason.is_none() && Some(*backup) != spared)
         .map(|(backup, _)| &backup.at);
-    // While backups fail, the store is unlikely to accept a deletion.
+    // While backups fail, the store is unlikely to accept a deletion either, so leave incomplete backups for later.
     let can_clean = catalog.backup_failure.is_none() || catalog.deleted.is_some();
     let incomplete = catalog.incomplete.iter().filter(|_| can_clean);
     expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()

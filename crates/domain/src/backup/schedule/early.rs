@@ -37,7 +37,7 @@ pub(crate) fn plan(state: &State, now: Stamp, round: &mut Round<'_>) {
     first_backups(state, now, round);
 }
 
-/// When the backup of a tenant that has none is due. `None` if it has one, or has no schedule.
+/// When a tenant's first backup is due. `None` if the tenant already has a backup, or has no schedule.
 pub(crate) fn first_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     if latest(state, &tenant.id).is_some() {
         return None;

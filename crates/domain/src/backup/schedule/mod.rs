@@ -94,7 +94,7 @@ pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp
     Some((since, every_ms))
 }
 
-/// When a tenant's next drill is due. The first comes early, and so does the one after a failure.
+/// When a tenant's next drill is due. The first drill, and a drill after a failed one, do not wait a full interval.
 fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
     let latest = catalog.latest().filter(|_| every_ms > 0)?;
     Some(match &catalog.drill {

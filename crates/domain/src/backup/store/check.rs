@@ -1,4 +1,4 @@
-//! Has each member in a store's region test the store's settings before they are used.
+//! Asks each member in a store's region to test the store's settings before they are used.
 //!
 //! A check changes no store's settings. Each member writes a marker to the store and then lists the markers. So if two
 //! members really share the store, at least one sees the other's marker.

@@ -314,8 +314,8 @@ pub(crate) fn removed(state: &mut State, store: &Store) {
     state.backup_stores.insert(copy.name.clone(), copy);
 }
 
-/// The part of one store that one group copies: its own tenants and archives. The region's first group that is not
-/// fenced also takes those of groups that are fenced, gone or in another region.
+/// The part of one store that one group copies: its own tenants' backups and its own WAL archives. The region's first
+/// unfenced group also copies the data of groups that are fenced, removed or in another region.
 struct Share<'a> {
     state: &'a State,
     group: &'a Group,

@@ -1,4 +1,4 @@
-//! Each group's WAL archives: where its primary should write, and what it reports to be there.
+//! Each group's WAL archives: which archive its primary should write, and the contents that the primary reports.
 //!
 //! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store,
 //! when the WAL key is replaced, and after a forced failover, because the new primary may reuse a timeline number.
@@ -164,7 +164,7 @@ impl Archive {
         self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
     }
 
-    /// Whether its group's primary writes it, and is neither fenced nor silent.
+    /// Whether the group still writes this archive, the group is unfenced, and its primary is sending heartbeats.
     fn is_reported_on(&self, state: &State) -> bool {
         let group = state.groups.get(&self.at.group);
         group.is_some_and(|group| {

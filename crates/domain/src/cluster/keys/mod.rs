@@ -145,7 +145,7 @@ impl Keys {
         *self == Keys::default()
     }
 
-    /// A store's last report, unless it is of an earlier store of that name.
+    /// A store's last report. `None` if that report is about an earlier store with the same name.
     pub fn report_of(&self, store: &Store) -> Option<&StoreReport> {
         let report = self.stores.get(&store.name);
         report.filter(|report| report.store_revision == store.revision)
@@ -433,7 +433,7 @@ pub fn next_rotation(state: &State) -> Option<Stamp> {
     Some(created.unwrap_or(schedule.since).plus_millis(schedule.every_ms))
 }
 
-/// Makes a restored State use the newest ring that was found, and has every store and node checked again.
+/// Makes a restored State use the newest ring that was found. Every store and node must then be checked again.
 pub fn restore(state: &mut State, ring: Arc<Ring>) {
     state.keys.generation = state.keys.generation.max(ring.generation);
     state.keys.pending = None;

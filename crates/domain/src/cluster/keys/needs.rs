@@ -7,7 +7,7 @@ use crate::ids::{NodeId, Stamp};
 use crate::machine::frozen_text::STILL_NEEDED;
 use crate::machine::state::State;
 
-/// The keys of the ring, oldest first. Before the first change there is one.
+/// The keys of the ring, oldest first. Until the keys are first changed, there is only the cluster's first key.
 pub fn keys(state: &State) -> Vec<KeyInfo> {
     match &state.keys.ring {
         Some(ring) => ring.keys.clone(),

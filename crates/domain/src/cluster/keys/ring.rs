@@ -82,8 +82,8 @@ pub struct Provider {
     /// The address of Vault, or of a KMS other than Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path has no field of its own, because older
-    /// agents reject unknown fields.
+    /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path shares this field because older agents
+    /// would reject a new one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]

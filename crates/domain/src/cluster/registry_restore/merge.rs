@@ -19,7 +19,8 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::tenant::{Placement, Status, Tenant, resolve};
 
-/// Random values generated in advance: audit keys for the tenants that only agents' records know, and a seed for salts.
+/// Random values generated in advance: an audit key for each tenant that appears only in agents' records, and a seed
+/// for salts.
 pub(super) struct RandomInputs<'a> {
     pub keys: &'a BTreeMap<TenantId, Sealed>,
     pub seed: [u8; 16],

@@ -73,7 +73,8 @@ pub(super) enum NewerData {
     Group(Box<HostedGroup>),
 }
 
-/// Returns the ids of tenants that were created and deleted after the snapshot, and all decisions, groups first.
+/// Returns the ids of the tenants that were created and deleted after the snapshot, and the decisions. The decisions
+/// about groups come before those about tenants.
 pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
     let records = RecordsBySubject::of(statements);
     let groups: Vec<PlannedMerge> =

@@ -204,8 +204,9 @@ pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) 
     }
 }
 
-/// The next member to restart, of those that are due. Members restart one at a time, the primary last, and each only
-/// while the others stream. A standby whose agent is not reporting is restarted after its agent returns.
+/// The next member to restart, of those that are due. Members restart one at a time, with the primary last. A member
+/// restarts only while the other standbys stream. A standby whose agent is not reporting restarts after the agent
+/// returns.
 pub(super) fn next_due<'a>(
     state: &State,
     group: &'a Group,

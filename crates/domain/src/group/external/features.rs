@@ -64,8 +64,8 @@ pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
     Feature::ALL.map(|feature| feature.support(&has)).into()
 }
 
-/// A group's feature table. It is empty for a Reeve-managed group.
-/// Rows that depend on capabilities appear once those are measured.
+/// A group's feature table. It is empty for a Reeve-managed group. A row that depends on the account's capabilities
+/// appears only once the agent has measured them.
 pub fn of_group(state: &State, group: &Group) -> Vec<FeatureSupport> {
     let rows = Feature::ALL.into_iter();
     rows.filter_map(|feature| row(state, &group.name, feature)).collect()

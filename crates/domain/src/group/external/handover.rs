@@ -16,8 +16,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// How long a spare agent must have been able to use the server while the acting agent was not. The delay avoids a
-/// needless handover when a server comes back and the spare agent notices first.
+/// A handover happens only after a spare agent could use the server, and the acting agent could not, for this long. The
+/// delay avoids a needless handover when a server comes back and the spare agent notices first.
 pub const GRACE_MS: u64 = 5_000;
 /// The minimum time between two handovers caused by an unusable server.
 /// Each handover makes clients replace their pools.

@@ -62,8 +62,8 @@ pub struct ExternalGroup {
     pub member_cas: BTreeMap<Name, Hash>,
     /// The last handovers, oldest first.
     pub history: Vec<Promotion>,
-    /// How many of the group's epochs changed only the acting agent. The epoch that clients see does not count these,
-    /// because clients abort their transactions when it rises, and the server has not changed.
+    /// How many of the group's epochs changed only the acting agent. The epoch that clients see does not count these.
+    /// Clients abort their transactions when that epoch rises, which is needless while the server stays the same.
     pub agent_epochs: u64,
 }
 

@@ -7,7 +7,7 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// An older report counts as missing.
+/// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 60_000;
 
 /// What a member knows about one of its databases.

@@ -16,7 +16,8 @@ use crate::ids::Epoch;
 use crate::values::Name;
 
 impl Quorum {
-    /// Stands for the quorums that a restored registry has forgotten. No other quorum is both empty and synchronous.
+    /// Stands for the quorums that a restored registry has forgotten. It is recognizable because no real quorum is both
+    /// empty and synchronous.
     pub fn unknown() -> Quorum {
         Quorum { standbys: BTreeSet::new(), synchronous: true }
     }
@@ -120,7 +121,8 @@ impl<'a> Planner<'a> {
         self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
     }
 
-    /// The blocker for missing members. Forgotten members take precedence, because they need an operator to rejoin.
+    /// The blocker for missing members. Forgotten members are reported first, because an operator must make them join
+    /// again.
     fn waits_for(&self, missing: BTreeSet<Name>) -> Blocker {
         let forgotten: BTreeSet<Name> = self.replication.forgotten_members().cloned().collect();
         match forgotten.is_empty() {

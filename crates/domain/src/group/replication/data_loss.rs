@@ -59,7 +59,7 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
             Some(lagging())
         }
         Action::Resume if would_promote_lagging && is_async && replication.pause.is_some() => Some(lagging()),
-        // Skip the cases that the state machine refuses anyway: during an election, or for a member that is no standby.
+        // Skip the cases that the state machine refuses anyway: during an election, or if the member is not a standby.
         Action::RemoveMember(name) | Action::Reinit(name)
             if replication.phase == Phase::Steady
                 && name != primary
@@ -73,7 +73,7 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
                 ))
             } else {
                 (is_in_quorum && !has_leader).then(|| {
-                    format!("the primary {primary} is down, and {name} may have the only other copy of some")
+                    format!("the primary {primary} is down, and {name} may have the only other copy of some commits")
                 })
             }
         }

@@ -151,9 +151,9 @@ impl<'a> Planner<'a> {
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// The candidate of an abandoned promotion. It is still as safe as when it was chosen, because no client has
-    /// written since. The usual checks may be unable to show that again, because the members that began to copy from
-    /// the candidate report no position.
+    /// The candidate of an abandoned promotion. Promoting it is still as safe as when it was chosen, because no client
+    /// has written since. The usual checks may be unable to prove that a second time, because the members that began to
+    /// copy from the candidate report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))

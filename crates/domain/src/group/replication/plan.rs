@@ -192,7 +192,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether to give up on a switchover's target. One that is slow, or reconnects after a stall, is not lost.
+    /// Whether to give up on a switchover's target. A target that is slow, or that reconnects after a stall, is kept.
     fn is_target_lost(&self, target: &Name, primary: &Report) -> bool {
         let is_catching_up = self.report(target).is_some_and(|report| {
             report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms < TARGET_AWAY_MAX_MS

@@ -47,8 +47,9 @@ pub struct Report {
     pub epoch: Epoch,
     pub role: Role,
     pub timeline: u32,
-    /// Set during an election, once it has stopped receiving and has replayed all of its WAL. Never set while it may
-    /// lack WAL that it once acknowledged: from the start of a clone or rewind until it has caught up.
+    /// Set during an election, once the member has stopped receiving WAL and has replayed all that it has. Never set
+    /// from the start of a clone or rewind until the member has caught up, because it may then lack WAL that it once
+    /// acknowledged.
     pub position: Option<Position>,
     /// For a standby: it has received no WAL for at least this long.
     pub quiet_ms: u64,

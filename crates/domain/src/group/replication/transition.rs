@@ -46,7 +46,7 @@ pub enum Transition {
     AbandonEpoch(Epoch),
     /// After a restore of the registry, these members must be cloned again before they follow the next primary.
     Distrust(BTreeSet<Name>),
-    /// After a restore of the registry, the group waits for these members, which its backup does not know.
+    /// After a restore of the registry, the group waits for these members, which joined after the registry's backup.
     AwaitMembers(BTreeSet<Name>),
     /// Begins a switchover, because the primary's programs were replaced.
     SwitchOverForUpdate {

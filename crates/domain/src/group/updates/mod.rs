@@ -34,7 +34,7 @@ pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool
         && wal_level.is_some_and(|it| it.state == SettingState::PendingRestart && it.running == "replica")
 }
 
-/// Why a group is not restarted automatically now. `None` if it is.
+/// Why a group may not be restarted automatically now. `None` if it may be.
 pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
     let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     if maintenance.is_some_and(|maintenance| maintenance.restarts_off) {

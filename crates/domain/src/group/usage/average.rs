@@ -38,7 +38,7 @@ pub struct Average {
 }
 
 impl Averages {
-    /// Adds a member's report. Only a primary's counts, and only for the tenants that are placed on its group.
+    /// Adds a member's report. Only a primary's report is used, and only for the tenants that are placed on its group.
     pub fn add(&mut self, state: &State, group: &Group, member: &Name, report: &Report, now: Stamp) {
         if !state.is_primary(group, member) || report.connection_limit == 0 {
             return;

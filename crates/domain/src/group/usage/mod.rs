@@ -24,7 +24,7 @@ pub const CAPABILITY: &str = "usage";
 /// The capability that an agent reports if it lists the largest tables, and checks a session's start times before
 /// signalling it.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
-/// An older report counts as missing.
+/// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;
 
 /// The commands about limits and shortages.
@@ -130,7 +130,7 @@ impl Reports {
     }
 }
 
-/// A size for messages, in the largest unit that keeps it above one.
+/// Formats a size for messages: in TiB or GiB if it is at least one such unit, and otherwise in MiB.
 pub(crate) fn size_text(bytes: u64) -> String {
     let (unit, shift) = match bytes.checked_ilog2().unwrap_or(0) {
         40.. => ("TiB", 40),

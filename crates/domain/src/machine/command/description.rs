@@ -105,7 +105,7 @@ pub enum Requirement<'a> {
     AnyNode,
     /// An agent that reports about itself.
     Agent(&'a Name),
-    /// The caller's own certificate. Its subject was authorized when it was signed.
+    /// The command records a certificate for the caller itself. The certificate's subject was authorized at signing.
     Certificate,
     /// No caller may propose it.
     Never,

@@ -39,7 +39,7 @@ use crate::values::Name;
 #[serde(deny_unknown_fields)]
 #[allow(
     clippy::large_enum_variant,
-    reason = "a command lives for one apply; boxing would change its encoding's reader for nothing"
+    reason = "a command lives only for one apply, so boxing its large variants would gain nothing"
 )]
 pub enum Command {
     Found(BootstrapCluster),

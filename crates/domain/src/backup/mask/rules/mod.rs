@@ -82,8 +82,8 @@ pub enum Fake {
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
     ///
-    /// Settings that were added after release 0.2 reuse the fields of that release. A node of release 0.2 therefore
-    /// refuses a newer rule. It would silently ignore a new field.
+    /// Settings that were added after release 0.2 reuse the fields of that release, so a node of release 0.2 refuses a
+    /// newer rule. If they used a new field, that node would silently ignore the field.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {
@@ -136,7 +136,8 @@ impl Rule {
         }
     }
 
-    /// Whether the rule may leave a value unchanged: noise can be too small, and a document may have only kept paths.
+    /// Whether the rule may leave a value unchanged. Noise can be too small to change a number, and a JSON document may
+    /// contain only paths that are kept.
     fn may_keep_all(&self) -> bool {
         match self {
             Rule::Keep | Rule::Noise { .. } => true,
@@ -201,7 +202,7 @@ impl Rules {
         })
     }
 
-    /// Whether a node of release 0.2 could not read them in the log.
+    /// Whether the rules use a setting that a node of release 0.2 could not decode from the Raft log.
     pub fn needs_release_0_3(&self) -> bool {
         self.tables.values().any(|table| match table {
             TableRule::Empty => false,

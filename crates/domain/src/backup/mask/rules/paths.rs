@@ -29,7 +29,7 @@ pub(super) fn parse(text: &str) -> Result<Paths, String> {
     for path in paths.keys() {
         let mut parents = path.match_indices('.').map(|(dot, _)| &path[..dot]);
         if let Some(parent) = parents.find(|parent| paths.contains_key(*parent)) {
-            return Err(format!("path {parent:.100}: it has a rule, and so has a path inside it"));
+            return Err(format!("path {parent:.100}: this path and a path inside it both have a rule"));
         }
     }
     match paths.is_empty() {

@@ -6,8 +6,9 @@
 //! ```
 //! ```text
 //! magic | key | header | state* | changes* | foot | sum          each a frame: kind, length, crc32c, body
-//! ``` The header, state, changes and footer are encrypted with a key generated for this file. That key is wrapped with
-//! the root key. Without the root key, a file reveals only its size. The sum is the SHA-256 of everything before it.
+//! ```
+//! The header, state, changes and footer are encrypted with a key generated for this file. That key is wrapped with the
+//! root key. Without the root key, a file reveals only its size. The sum is the SHA-256 of everything before it.
 
 mod agent_records;
 mod check;

@@ -3,9 +3,10 @@
 //! ```text
 //! lock ─► write rejoin.json ─► move all data to quarantine-<time> ─► join ─► save the new id in rejoin.json
 //!                                                                             └─► add the old id to former_ids.json
-//! ``` The old id is never used again, because its Raft votes and acknowledgements may have been lost. The old
-//! certificate is still trusted: the other nodes accept it instead of a join token, and then remove the old id. If any
-//! step is interrupted, running the same command again continues from there.
+//! ```
+//! The old id is never used again, because its Raft votes and acknowledgements may have been lost. The old certificate
+//! is still trusted: the other nodes accept it instead of a join token, and then remove the old id. If any step is
+//! interrupted, running the same command again continues from there.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
-//! ``` A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay, the
+//! ```
+//! A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay, the
 //! connection's task would therefore run after every single call. Each response would cost a TLS record and a system
 //! call on both sides.
 

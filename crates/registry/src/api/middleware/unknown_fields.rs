@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! call ─► a write? ─► its body ─► every field known? ─► handler        other calls skip this check
-//! ``` Unknown fields are ignored in reads, and in the reports that programs such as agents send, because those must
-//! work across releases. Ignoring a field changes the meaning of a write: a dry run could be executed for real.
+//! ```
+//! Unknown fields are ignored in reads, and in the reports that programs such as agents send, because those must work
+//! across releases. Ignoring a field changes the meaning of a write: a dry run could be executed for real.
 
 use std::collections::BTreeMap;
 

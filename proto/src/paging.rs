@@ -114,7 +114,7 @@ mod tests {
         for (count, slugs, token) in [(9, "01234", ""), (3, "0123", "4"), (2, "01", "2")] {
             let list = pin!(at_least(count, |token, _| ready(Ok(Response::new(page(&token))))));
             let Poll::Ready(Ok(joined)) = list.poll(&mut Context::from_waker(Waker::noop())) else {
-                panic!("every page is ready");
+                panic!("the list should be complete after one poll");
             };
             let found: String = joined.tenants.iter().map(|tenant| tenant.slug.as_str()).collect();
             assert_eq!((found.as_str(), joined.next_page_token.as_str()), (slugs, token));

@@ -77,7 +77,7 @@ impl ServerCaCache {
 pub struct ExternalCas(HashMap<Vec<u8>, String>);
 
 impl ExternalCas {
-    /// Remembers a provider's CA, or puts back one that was sent earlier.
+    /// Remembers a provider's CA, or fills in an omitted one that was sent earlier.
     pub fn complete(&mut self, resolution: &mut v1::Resolution) {
         let (sha256, pem) = (&resolution.external_ca_sha256, &mut resolution.server_ca_pem);
         if sha256.is_empty() {

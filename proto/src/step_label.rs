@@ -12,7 +12,6 @@ pub fn step_label(name: &str) -> String {
         "prove_absence" => "confirm removal",
         "release" => "release names",
         "drop_side_database" => "drop extra copy",
-        "verify_backup" => "read backup back",
         other => other,
     };
     label.replace('_', " ")

@@ -34,7 +34,7 @@ fn nothing_in_the_api_was_removed_or_changed() {
     let new = &now - &kept;
     assert!(
         new.is_empty(),
-        "new: {new:#?}\nTo keep it: UPDATE=1 scripts/cargo.sh test -p reeve-proto --test integration wire"
+        "new: {new:#?}\nTo record these, run: UPDATE=1 scripts/cargo.sh test -p reeve-proto --test integration wire"
     );
 }
 
@@ -90,7 +90,7 @@ fn field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     format!("{} = {} {how}{kind}{choice}", field.name(), field.number())
 }
 
-/// `reeve.v1.ResolverService.Watch(reeve.v1.WatchRequest) returns (stream reeve.v1.WatchResponse)`.
+/// Adds a line for each call of a service, in the form `SERVICE.CALL(REQUEST) returns (stream RESPONSE)`.
 fn calls(scope: &str, service: &ServiceDescriptorProto, lines: &mut BTreeSet<String>) {
     let side = |message: &str, is_stream| {
         let how = if is_stream { "stream " } else { "" };

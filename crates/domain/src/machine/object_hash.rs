@@ -90,7 +90,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
-        // The CA is left out because it is large. A change of it still shows, because `external` has the CAs' hashes.
+        // The CA is left out because it is large. `external` has the CAs' hashes, so a new CA changes the hash.
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
         None => hash,
     };
@@ -122,6 +122,6 @@ fn of_rows(state: &State, change: &Change) -> Hash {
 fn of_row(tenant: &Tenant) -> Hash {
     let reckon = || digest::of(&TenantRow::of(tenant));
     let hash = tenant.digest.get_or_reckon(reckon);
-    debug_assert_eq!(hash, reckon(), "{} was changed without a copy", tenant.id);
+    debug_assert_eq!(hash, reckon(), "the cached hash of {} is stale", tenant.id);
     hash
 }

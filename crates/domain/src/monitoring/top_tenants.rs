@@ -35,7 +35,7 @@ impl By {
 /// The ranked tenants of some groups.
 #[derive(Debug, Default)]
 pub struct Ranking<'a> {
-    /// The highest first. Each has the load of all members together.
+    /// The highest load first. A tenant's load is the sum over all members of its group.
     pub tenants: Vec<(&'a Tenant, Load)>,
     /// Members without recent figures.
     pub not_checked: Vec<&'a Name>,

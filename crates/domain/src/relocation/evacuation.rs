@@ -34,7 +34,7 @@ const CONCURRENT_RECOVERIES: usize = 4;
 #[serde(deny_unknown_fields)]
 pub enum Plan {
     Drain {
-        /// A group, or else a region. `None`: the group's own region.
+        /// The name of the target group, or of a region if no group has that name. `None`: the group's own region.
         to: Option<Name>,
     },
     Recover(Recovery),
@@ -46,7 +46,7 @@ pub enum Plan {
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
     pub to: Name,
-    /// The preferred method. The recovery falls back to a later one: `Server`, then `Archive`, then `Backup`.
+    /// The preferred method. If it is not possible, the next is tried, in the order `Server`, `Archive`, `Backup`.
     pub method: Method,
     /// Microseconds since the Unix epoch. `None`: the end of the WAL archive.
     pub micros: Option<i64>,
@@ -58,7 +58,7 @@ pub enum Method {
     Move,
     /// pgBackRest restores the whole server, which includes the database.
     Server,
-    /// Dumped from a scratch server that has replayed the WAL archive, and loaded.
+    /// A scratch server replays the WAL archive. The database is dumped from there and loaded on the target.
     Archive,
     Backup,
     /// Only a copy is loaded, before an upgrade moves any tenant.
@@ -80,7 +80,7 @@ pub struct Evacuation {
     pub server: Option<ServerRestore>,
     /// Why the whole server is not restored, although the plan allows that.
     pub why_not_server: Option<String>,
-    /// Why the tenants that still wait will not start.
+    /// Why the evacuation has stopped. Its remaining tenants are then not moved or recovered.
     pub stopped: Option<String>,
     /// What an upgrade found when it compared the two groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -149,7 +149,7 @@ pub struct Advance {
     pub operation: OperationId,
 }
 
-/// Cancels an evacuation, so that it starts no more tenants.
+/// Cancels an evacuation, so that it starts no more operations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cancel {
@@ -242,8 +242,8 @@ pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
     if !due(state).contains(&order.group) {
         return Ok(Change::none());
     }
-    // Remove the evacuation from State while it starts a tenant. An evacuation in State may reserve its target group,
-    // and the reservation would then keep out the evacuation's own tenants.
+    // Remove the evacuation from State while it starts a tenant's operation. An evacuation in State may reserve its
+    // target group, and the reservation would then keep out the evacuation's own tenants.
     let mut evacuation = remove_from_state(state, &order.group)?;
     evacuation.record_outcomes(state);
     evacuation.review_upgrade();

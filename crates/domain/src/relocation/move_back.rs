@@ -20,7 +20,7 @@ use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Starts a move back, or only its comparison.
+/// Starts a move back, or only a comparison that lists what a move back would lose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {

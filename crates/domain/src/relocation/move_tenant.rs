@@ -1,4 +1,4 @@
-//! The operation that moves a tenant to another group. These are the steps of an offline move; `online` has the others.
+//! The operation that moves a tenant to another group. The diagram shows an offline move; see also `online`.
 //!
 //! ```text
 //! target: roles, an empty database, HBA rules                load ─► swap ─► checks ─┐
@@ -33,7 +33,7 @@ use crate::values::Name;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// A group, or else a region. `None`: the region that it is in.
+    /// The name of the target group, or of a region if no group has that name. `None`: the tenant's current region.
     pub to: Option<Name>,
     pub turn: SchedulingOptions,
     /// Continues even if the loaded database differs from its source.
@@ -377,7 +377,7 @@ impl Workflow for Move {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        // Record no failed backup for a move that began with `plan_move` and ended before it tried to take one.
+        // If a move with a `plan_move` step ended before its backup began, do not record a failed backup.
         let has_begun = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
         if has_begun || operation.step(Goal::PlanMove).is_none() {
             self.current_take().ended(state, at, operation);

@@ -12,7 +12,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The tenants of a wave, unless the request sets another number.
+/// The number of tenants in a wave, unless the request sets another number.
 pub const WAVE_SIZE_DEFAULT: u32 = 4;
 /// The largest wave.
 pub const WAVE_SIZE_MAX: u32 = 64;
@@ -76,7 +76,7 @@ impl Upgrade {
         1 + (index as u32).div_ceil(self.wave_size.max(1))
     }
 
-    /// The tenant that may start now: any trial load, or else a move of the first wave that has not finished.
+    /// The tenant whose trial load or move may start now. Trial loads come first, then the moves, wave by wave.
     pub(super) fn next(&self, tenants: &[Entry]) -> Option<usize> {
         let is_waiting = |entry: &Entry| entry.progress == Progress::Waiting;
         if tenants.iter().any(|entry| entry.method == Method::Trial) {

@@ -28,7 +28,7 @@ pub struct ServerRestore {
     pub archive: ArchiveRef,
     /// Microseconds since the Unix epoch. `None`: the end of the archive.
     pub micros: Option<i64>,
-    /// Set once the target runs the restored server, which holds what was committed by then.
+    /// The time up to which the restored server contains commits. Set once the target runs that server.
     pub data_time: Option<Stamp>,
 }
 
@@ -86,7 +86,7 @@ pub(super) fn choose(
     Ok(())
 }
 
-/// The archive and the tenants whose newest data it holds, or why the whole server cannot be restored.
+/// The archive to restore, and the tenants whose data it holds. The error is why the whole server cannot be restored.
 fn check(
     state: &State,
     group: &Name,

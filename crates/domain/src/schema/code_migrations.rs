@@ -13,7 +13,7 @@ use crate::values::Name;
 pub const LAYOUT: &str = "exec";
 /// The most versions of one channel, whose list has to fit into one response.
 const VERSIONS_MAX: usize = 5_000;
-/// The number of newest versions whose dump is kept even if no tenant is at that version. A restored tenant may be.
+/// How many of the newest versions keep their dumps even if no tenant is at them. A restored tenant may need one.
 const DUMPS_KEPT: usize = 5;
 
 /// Whether the channel's versions come from `reeve rollout exec`.

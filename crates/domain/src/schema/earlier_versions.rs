@@ -14,7 +14,7 @@ const KEPT_MAX: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EarlierFiles {
-    /// The highest version that they are for.
+    /// The highest version that these files are for.
     pub version: u32,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
@@ -35,8 +35,8 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
-    // The newest version always uses the newest files, so the replaced files are assigned to the version before it at
-    // most. If that version already has an entry, the existing entry stays.
+    // The newest version always uses the newest files, so the replaced files can apply only up to the version before
+    // it. If that version already has an entry, the existing entry stays.
     if let Some(last) = earlier.last_mut() {
         last.version = last.version.min(newest.saturating_sub(1));
     }

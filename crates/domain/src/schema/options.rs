@@ -19,7 +19,7 @@ pub const ROLES: [&str; 4] = ["application", "reader", "owner", "none"];
 pub const GRANTS: [&str; 2] = ["automatic", "stated"];
 pub const WITHOUT_POLICIES: [&str; 2] = ["allow", "deny"];
 
-/// `ChannelOptions` in `schema.proto` describes the fields. Only agents interpret the texts.
+/// A channel's options. `ChannelOptions` in `schema.proto` describes the fields. Only agents interpret the strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {

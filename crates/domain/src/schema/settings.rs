@@ -110,7 +110,7 @@ pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal
     }
 }
 
-/// Why a group cannot hold a database that has settings, of its own or of this channel.
+/// Why a group cannot hold a database that has settings. These may be the database's own or come from this channel.
 pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
     database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
 }

@@ -36,7 +36,7 @@ impl TenantCounts {
         census
     }
 
-    /// Updates the counts for a new State. It scans all tenants only when no credential from the oldest time is left.
+    /// Updates the counts for a new State. It scans all tenants only when it must find a new oldest credential.
     pub fn take(&mut self, state: &State) {
         let before = std::mem::replace(&mut self.counted, state.tenants.clone());
         for change in before.diff(&state.tenants) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::group::Group;
 use crate::group::config::protected::VALUE_BYTES_MAX;
 
-/// Values by name in lower case, as `SHOW` prints them.
+/// Maps each setting's lower-case name to its value, as `SHOW` prints it.
 pub type DatabaseSettings = BTreeMap<String, String>;
 
 /// The capability that an agent reports if it applies a database's settings and can allow large objects.

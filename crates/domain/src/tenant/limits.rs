@@ -25,7 +25,7 @@ const NAMED_MAX: usize = 8;
 #[serde(deny_unknown_fields)]
 pub struct Quota {
     pub bytes: u64,
-    /// From that size on, PostgreSQL refuses the inserts and updates of its services. Otherwise there are only alerts.
+    /// Whether PostgreSQL refuses the tenant's inserts and updates at the quota. If false, there are only alerts.
     pub blocks_growth: bool,
 }
 

@@ -95,7 +95,7 @@ pub struct Destination {
 }
 
 impl Lineage {
-    /// The existing copies that State lists. [`Lineage::add`] completes it.
+    /// Starts a lineage with the existing copies that State lists. [`Lineage::add`] adds the rest.
     pub fn of(state: &State) -> Lineage {
         let mut lineage = Lineage::default();
         for (id, copy) in &state.masks.copies {

@@ -85,7 +85,7 @@ impl Trust {
     }
 }
 
-/// What a job selects its tenants by.
+/// The attributes by which a client's job can select tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub channel: Option<Name>,

@@ -60,7 +60,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether it is about the attempt that is open.
+    /// Whether this progress belongs to the operation's current attempt.
     pub fn is_of(&self, operation: &Operation) -> bool {
         operation.open_step().is_some_and(|(step, direction)| {
             (&operation.id, operation.cursor, step.attempt, direction)
@@ -121,7 +121,7 @@ pub(crate) fn has_lost_its_standby(state: &State, operation: &Operation) -> bool
     standby_at_work(state, operation).is_some_and(|(group, standby)| !serves_reads(state, group, standby))
 }
 
-/// Whether a standby can run a step. Standbys in other regions cannot, because they may not reach the backup store.
+/// Whether a standby can run a step. Standbys in other regions cannot, because the backup store may be out of reach.
 fn serves_reads(state: &State, group: &Group, standby: &Name) -> bool {
     let is_ready = |m: &Member| m.name == *standby && m.status == MemberStatus::Ready;
     let replication = state.replication.get(&group.name);
@@ -130,7 +130,7 @@ fn serves_reads(state: &State, group: &Group, standby: &Name) -> bool {
             .is_some_and(|r| r.readable.contains(standby) && r.share_region(standby, &group.primary))
 }
 
-/// The begun operations whose open step is assigned to an agent.
+/// The started operations whose open step is assigned to an agent.
 pub fn assigned_to<'a>(state: &'a State, agent: &Name) -> impl Iterator<Item = &'a Operation> + use<'a> {
     let assignee = StepAssignee::Agent(agent.clone());
     state

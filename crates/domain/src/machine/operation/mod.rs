@@ -86,7 +86,7 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entered: Option<Revision>,
     pub modified: Revision,
-    /// The inputs and results of a kind that came with cluster version 9 or later.
+    /// The inputs and results of the operation, if its kind was added in cluster version 9 or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<Box<Task>>,
 }
@@ -103,7 +103,7 @@ pub enum Kind {
     /// Changes a tenant's password.
     Rotate,
     Backup,
-    /// Reads a backup back.
+    /// Verifies a backup by reading it from its store.
     Verify,
     /// Restores a backup to a scratch database.
     Drill,
@@ -111,16 +111,16 @@ pub enum Kind {
     Expire,
     /// Replaces a tenant's database.
     Restore,
-    /// Restores a tenant of a lost group on another one.
+    /// Restores a tenant of a lost group on another group.
     Recover,
     Export,
-    /// Takes a tenant that is in use to another schema version.
+    /// Migrates a tenant that is in use to another schema version.
     Migrate,
-    /// Compares a tenant's schema with its version's.
+    /// Compares a tenant's schema with the schema that its version should have.
     CheckDrift,
     /// Loads a copy of a tenant on another group, and drops it.
     TrialLoad,
-    /// Takes a tenant to another group.
+    /// Moves a tenant to another group.
     Move,
     /// Removes what groups and stores still hold of a deleted tenant.
     Erase,
@@ -242,7 +242,7 @@ impl Operation {
         self.steps.get(self.cursor).map(|step| (step, direction))
     }
 
-    /// Whether the open step has this goal, and goes forwards.
+    /// Whether the open step has this goal, and is not being undone.
     pub fn is_running(&self, goal: Goal) -> bool {
         matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
     }

@@ -1,4 +1,4 @@
-//! Plans starting queued operations that are blocked only by operations on unreachable servers.
+//! Finds the queued operations that only operations on unreachable servers block, so that the leader can start them.
 
 use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;

@@ -90,7 +90,7 @@ pub const QUEUED_URGENT_MAX: usize = 1_000;
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
 /// The most operations with a shared lock, such as backups, on one server. They do not count towards [`Limits`].
 pub const SHARED_PER_SERVER: u32 = 4;
-/// The reason of a queued operation whose tenant is gone, or is in a state that no longer allows it.
+/// The reason code for ending a queued operation because its tenant is gone, or its tenant's state no longer allows it.
 pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
 
 /// Sets the concurrency limits.
@@ -173,7 +173,7 @@ pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(
     Ok(())
 }
 
-/// Stores a new operation, and starts it if it can run. Adding one never lets a queued operation start.
+/// Stores a new operation, and starts it if it can run. No other queued operation can start as a result.
 pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
     if !waits_for_tenant(state, &operation) {
         if Load::of(state, |_| true).full(state, &operation).is_none() {
@@ -227,7 +227,7 @@ pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> C
     change
 }
 
-/// Starts the queued operations that can run now that one of this tenant's has released its locks or capacity.
+/// Starts the queued operations that can run after an operation of this tenant has released its locks or capacity.
 pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     if state.queued.is_empty() {
         return;
@@ -300,7 +300,7 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
 }
 
 /// Ends open operations after a registry restore. A queued operation may have been cancelled after the snapshot, so it
-/// is ended and must be requested again. The exception is one that already holds its tenant and does not delete it.
+/// is ended and must be requested again. It stays queued only if it already holds its tenant and is not a deletion.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     // Abandon the operations that have a task, except deletions that have begun. Such an operation may have finished
     // after the snapshot, and repeating or undoing its steps would then replace live data.

@@ -56,9 +56,9 @@ const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 /// The most lines of proof that are kept for one step.
 pub const PROOF_LINES_MAX: usize = 64;
-/// The reason of an operation that a person cancelled.
+/// The reason code of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
-/// The reason of a background operation that gave way to another one.
+/// The reason code of a background operation that gave way to another one.
 pub const PREEMPTED: &str = "PREEMPTED";
 /// The prefix of a stuck operation's detail.
 const WAITS: &str = "waits for a person: ";
@@ -151,7 +151,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     Ok(store(state, at, operation))
 }
 
-/// Continues after a step's success as the operation's workflow decides.
+/// After a step has succeeded, asks the operation's workflow what comes next, and does that.
 fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let next = operation.task.as_ref().map(|task| task.workflow().next(state, operation));
     match next {
@@ -488,8 +488,8 @@ fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
     walk_back(state, at, operation, from)
 }
 
-/// Starts undoing the nearest step before `from` that needs it. If there is none, the operation ends, after proving
-/// that nothing is left of a tenant that it created.
+/// Starts undoing the nearest step before `from` that needs it. If there is none, the operation ends. An operation that
+/// created its tenant first runs one more step, which verifies that nothing is left of the tenant.
 fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usize) -> Result<(), Refusal> {
     let proved = operation
         .steps

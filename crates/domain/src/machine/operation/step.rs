@@ -58,7 +58,7 @@ pub enum Goal {
     DrainClients,
     /// The former login is disabled and has no sessions.
     RetireLogin,
-    /// The backup is in its store, and was read back.
+    /// The backup is in its store, and has been verified.
     TakeBackup,
     VerifyBackup,
     DeleteBackups,
@@ -78,11 +78,11 @@ pub enum Goal {
     ConfirmFreeze,
     /// The tenant is placed on the group that it moves to.
     SwitchGroup,
-    /// The database that a tenant has left is kept under another name, and needs none of its roles.
+    /// The database that a tenant has left is kept under another name, and no longer depends on the tenant's roles.
     RetireDatabase,
     /// The step's proof lists how the tenant's database differs from a backup.
     CompareBackup,
-    /// A lost group's server is restored and replayed next to the target's own.
+    /// A lost group's server is restored and replayed next to the target group's own server.
     RestoreServer,
     /// The target group runs the restored server in place of its own.
     ReplaceServer,
@@ -90,7 +90,7 @@ pub enum Goal {
     AdoptDatabase,
     /// The migration command that the operation's actor supplied has run on the database.
     RunCommand,
-    /// The server and some stores hold nothing of a deleted tenant.
+    /// The server and the stores assigned to this step hold nothing of a deleted tenant.
     EraseTenant,
     /// The source is inspected for obstacles to an online move.
     PlanMove,
@@ -287,7 +287,7 @@ impl Goal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum StepAssignee {
-    /// The state machine itself, which completes the step in the change that reaches it.
+    /// The state machine itself, which completes the step as soon as the operation reaches it.
     Registry,
     /// The agent of a member.
     Agent(Name),

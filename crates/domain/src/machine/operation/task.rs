@@ -45,7 +45,7 @@ pub enum StepResult {
     DatabaseLoaded(backup::restore::Loaded),
     SchemaChanged(migration::migrate::Changed),
     DriftChecked(migration::drift::Checked),
-    /// The restored server holds what was committed by then.
+    /// The restored server holds what was committed up to this time.
     ServerReplaced(Stamp),
     MovePlanned(relocation::online::plan::Plan),
     /// The SCRAM verifier of the temporary login's password.

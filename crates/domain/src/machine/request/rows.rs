@@ -69,7 +69,7 @@ impl RequestsBuilder {
     pub(crate) fn end(self) -> Result<Requests, InvalidPieces> {
         let RequestsBuilder { answers, counts } = self;
         if !answers.is_sorted_by(|one, next| one < next) {
-            return Err(InvalidPieces("its answers are out of order"));
+            return Err(InvalidPieces("the saved results of requests are out of order"));
         }
         // Results with the same timestamp stay ordered by owner.
         let mut times: Vec<(Stamp, usize)> = answers.iter().map(|answer| answer.0.at).zip(0..).collect();

@@ -72,7 +72,7 @@ impl<'de> Deserialize<'de> for Requests {
         // All results of a principal share one string for its name.
         let shared = |principal: &str| {
             let known = counts.get_key_value(principal).map(|(known, _)| known);
-            known.ok_or_else(|| D::Error::custom("a request is remembered of a principal who has none"))
+            known.ok_or_else(|| D::Error::custom("a saved result's principal is missing from `counts`"))
         };
         let mut owners = Vec::with_capacity(answers.len());
         for (Owner(principal, id), _) in &answers {
@@ -87,7 +87,9 @@ impl<'de> Deserialize<'de> for Requests {
                     times[position] = Some(*at);
                     positions.push(position);
                 }
-                _ => return Err(D::Error::custom("a request is remembered without its answer")),
+                _ => {
+                    return Err(D::Error::custom("an entry of `by_time` is repeated or has no saved result"));
+                }
             }
         }
         let mut answered = Vec::with_capacity(answers.len());
@@ -95,7 +97,7 @@ impl<'de> Deserialize<'de> for Requests {
             answered.push(Arc::new(RequestRecord {
                 principal: shared(&principal)?.clone(),
                 id,
-                at: at.ok_or_else(|| D::Error::custom("an answer is remembered without its time"))?,
+                at: at.ok_or_else(|| D::Error::custom("a saved result is missing from `by_time`"))?,
                 remembered,
             }));
         }

@@ -115,7 +115,7 @@ pub struct State {
     /// The ICU locale of each tenant that has one. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub locales: OrdMap<TenantId, String>,
-    /// The settings of each tenant's database that has some. Left out while empty.
+    /// The database settings of each tenant that has any. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub database_settings: OrdMap<TenantId, crate::tenant::database_settings::DatabaseSettings>,
     /// The tenants whose connection limit or quota was changed. Left out while empty.
@@ -145,7 +145,7 @@ pub struct State {
     /// The sinks of each tenant's removed streams, also after the tenant was deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_sinks: OrdMap<TenantId, OrdSet<crate::tenant::lineage::Destination>>,
-    /// Personal and read-only database logins. Some may have ended. Left out while empty.
+    /// Personal and read-only database logins. Some may have expired. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub logins: OrdMap<crate::ids::LoginId, crate::access::database_login::Login>,
     /// Copies of tenants, and the keys of masked copies and exports in progress. Left out while empty.
@@ -282,13 +282,13 @@ impl Change {
         Change { group: Some(name.clone()), ..Change::of(format!("group/{name}")) }
     }
 
-    /// An operation changed with it.
+    /// Records that this operation changed too.
     pub fn with_operation(mut self, id: &OperationId) -> Change {
         self.operation = Some(id.clone());
         self
     }
 
-    /// A group changed with it.
+    /// Records that this group changed too.
     pub fn with_group(mut self, name: &Name) -> Change {
         self.group = Some(name.clone());
         self
@@ -301,7 +301,7 @@ impl Change {
 }
 
 impl State {
-    /// Whether the registry was ever restored from a backup, and so may have forgotten what happened after it.
+    /// Whether the registry was ever restored from a backup, and so may have forgotten what happened after that backup.
     pub fn was_restored(&self) -> bool {
         !self.leaps.is_empty()
     }
@@ -347,7 +347,7 @@ impl State {
         self.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent))
     }
 
-    /// A group's replication state, also if it has never had a standby.
+    /// A group's replication state. A group that has never had a standby gets that of a single member.
     pub fn replication_of(&self, group: &Group) -> Cow<'_, Replication> {
         match self.replication.get(&group.name) {
             Some(replication) => Cow::Borrowed(replication),

@@ -56,7 +56,7 @@ pub enum Kind {
     ConnectionsNearLimit,
     /// A transaction has been open for half an hour.
     LongTransaction,
-    /// Tenants' schemas differ from their versions'.
+    /// Tenants' schemas differ from what their migrations build.
     SchemaDrift,
     /// Change streams are far behind their databases.
     StreamLagging,
@@ -78,7 +78,7 @@ pub enum Kind {
     AuditLoggingChanged,
     /// Some of a member's audit records were lost.
     AuditLogGap,
-    /// A member's agent runs, and sends no audit reports.
+    /// A member's agent is running but sends no audit reports.
     AuditLogSilent,
     /// A member's audit records do not reach the audit store.
     AuditRecordsNotStored,
@@ -86,7 +86,7 @@ pub enum Kind {
     AuditForwardingStalled,
     /// A store's copy is not up to date.
     BackupCopyBehind,
-    /// PostgreSQL's programs were replaced, and it has not been restarted.
+    /// PostgreSQL's programs were replaced, but the server has not been restarted.
     RestartPending,
     /// A change of keys does not complete, or a scheduled one does not begin.
     KeyChangeStalled,
@@ -96,7 +96,7 @@ pub enum Kind {
     DataDamaged,
     /// Databases on a member have not been checked for damage for two intervals.
     IntegrityCheckOverdue,
-    /// The provider does not open the key ring for a running node.
+    /// A running node cannot decrypt the key ring with its key provider.
     KeyProviderFailing,
     /// Signed audit records are missing from the audit stores, or were changed.
     AuditStoreDamaged,

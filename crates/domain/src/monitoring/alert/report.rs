@@ -18,7 +18,8 @@ pub struct RaisedAlert {
     pub count: u32,
     pub detail: String,
     /// The tenant of each occurrence if there are several, the most severe first. The list is shorter than `count` if
-    /// some occurrences concern a whole server, if there are more than [`TENANTS_MAX`], or before cluster version 11.
+    /// some occurrences concern a whole server or if there are more than [`TENANTS_MAX`]. It is empty before cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
 }

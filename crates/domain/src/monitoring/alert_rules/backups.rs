@@ -79,7 +79,7 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
     let (mut grade, mut text) = match catalog.and_then(|catalog| Some((catalog, catalog.latest()?))) {
         Some((catalog, latest)) => {
             let (grade, checked) = match catalog.last_load(latest) {
-                None => (Grade::Good, "read back"),
+                None => (Grade::Good, "verified"),
                 Some(Load::Drilled(_)) => (Grade::Good, "restored in a drill"),
                 Some(Load::Failed(_)) => (Grade::Warning, "failed to load"),
             };
@@ -127,7 +127,7 @@ fn ago(then: Stamp, now: Stamp) -> String {
     }
 }
 
-/// Each alert that should be open about a group that is not fenced, with its detail.
+/// The alerts about WAL archives that should be open, each with its group and detail. Fenced groups are skipped.
 pub(crate) fn of_wal_archives(state: &State, now: Stamp) -> Vec<(Kind, &Name, String)> {
     let mut found = Vec::new();
     for group in state.groups.values().filter(|group| !group.fenced) {

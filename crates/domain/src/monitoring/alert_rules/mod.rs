@@ -31,7 +31,7 @@ use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::values::Name;
 
 /// How long an agent must be silent before an alert is raised. The time counts from when the current leader first saw
-/// the silence, because a leader knows no heartbeats from earlier terms, nor from an agent that has just joined.
+/// the silence, because there may be no last heartbeat to count from: the leader or the agent may be new.
 const SILENT_MS: u64 = 60_000;
 /// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
@@ -74,7 +74,7 @@ const REPORT_MAX: usize = 200;
 pub struct AlertInputs<'a> {
     pub liveness: &'a AgentLiveness,
     pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
-    /// The counts for the State being evaluated. They avoid reading every tenant while all is well.
+    /// The tenant counts of the State being evaluated. With them, the rules need not read every tenant.
     pub census: &'a TenantCounts,
 }
 
@@ -255,7 +255,7 @@ fn instances<'a>(
     explained
 }
 
-/// Evaluates a spare agent. A server that no agent can use gets one alert for the group, and none for each spare.
+/// Evaluates a spare agent. If the acting agent cannot use the server either, only the group gets an alert.
 fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;
     let (agent, name) = (spare.name.as_str(), &group.name);

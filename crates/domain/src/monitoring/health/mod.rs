@@ -52,7 +52,7 @@ pub struct DatabaseMeasurements {
     /// When the primary's last integrity check of it began. `None`: never, or that check is overdue or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity_checked: Option<Stamp>,
-    /// Only for a tenant that has or had a quota, and only from cluster version 11 on.
+    /// Its size for the quota. Set only if the tenant has or had a quota, and only from cluster version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
     /// How long the login probe took.
@@ -136,7 +136,7 @@ fn intact(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, 
         return tell(Grade::Unknown, "not checked".to_owned());
     };
     if features::lacks(state, &group.name, Feature::IntegrityChecks) {
-        let message = "not checked: page checksums and amcheck are the provider's";
+        let message = "not checked: page checksums and amcheck are the provider's responsibility";
         return tell(Grade::Unknown, message.to_owned());
     }
     let primary = group.primary_member();
@@ -278,7 +278,7 @@ fn isolated(
     let of_server: std::collections::BTreeSet<&str> = of_server.map(|finding| finding.rule.code()).collect();
     let except = match of_server.is_empty() {
         true => String::new(),
-        false => format!(" but the server's {}", Vec::from_iter(of_server).join(" and ")),
+        false => format!(" except for the server's {}", Vec::from_iter(of_server).join(" and ")),
     };
     let mut message = format!(
         "no findings{except}: server checked {} ago, database checked {} ago",

@@ -32,7 +32,7 @@ pub struct Mark {
     pub description: String,
 }
 
-/// A tenant's marks, oldest first, and the groups that it has been on, both from `since` until now.
+/// A tenant's marks from `since` until now, oldest first, and the groups that it was on during that time.
 pub fn of_tenant<'a>(state: &'a State, tenant: &'a Tenant, since: Stamp) -> (Vec<Mark>, BTreeSet<&'a Name>) {
     let events = operations(state, since).remove(&tenant.id).unwrap_or_default();
     let mut marks = Vec::new();
@@ -79,7 +79,7 @@ enum Change<'a> {
     Migrated(u32),
     Restored,
     RestoreUndone,
-    /// It was restored on another group, because this one was lost.
+    /// It was restored on another group, because the named group was lost.
     Recovered(&'a Name),
     /// The database on this group was replaced. The cause was a move if the tenant ended up on another group, and
     /// otherwise a restore or its undo.

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn members_add_up_and_a_load_that_moved_counts_once() {
+    fn the_loads_of_members_add_up_but_load_that_moved_counts_once() {
         for (case, points, expected) in [
             (
                 "a primary and a standby",

@@ -34,8 +34,7 @@ impl Allowlist {
             };
             if !is_safe {
                 shown.push_str(WITHHELD);
-                // A value may contain quotes itself, so PostgreSQL's own text is sure to resume only after the last
-                // quote.
+                // A value may itself contain quotes, so everything up to the last quote may be part of the value.
                 match rest.rfind('"').filter(|last| first == '"' && *last > 0 && !is_value) {
                     Some(last) => rest = &rest[last + 1..],
                     None => break,

@@ -36,9 +36,9 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
     }
 }
 
-/// Whether an offline move must begin with `plan_move`, which looks for large objects. It must if the source cannot
-/// forbid them and the target does. Without the check, the load would fail only after writes had been stopped for the
-/// whole dump.
+/// Whether an offline move must begin with `plan_move`, which looks for large objects. It must if the source may have
+/// large objects and the target forbids them. Without the check, the load would fail only after writes had been stopped
+/// for the whole dump.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3

@@ -1,4 +1,4 @@
-//! The state of a move that copies a tenant while it writes, or of an import that follows its source.
+//! The state of an online move, which copies a tenant while writes continue, or of an import that follows its source.
 //!
 //! ```text
 //! source: plan_move ─(an obstacle)─► the steps of an offline move
@@ -39,7 +39,7 @@ pub struct Options {
     pub switch_mode: SwitchMode,
     /// `None`: [`TRANSACTION_WAIT_MS`].
     pub transaction_wait_ms: Option<u64>,
-    /// Fails instead of becoming offline.
+    /// Fail instead of falling back to an offline move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub online_only: bool,
 }
@@ -77,7 +77,7 @@ pub struct Online {
     pub switched: Option<Stamp>,
 }
 
-/// The part of its work that a move is in.
+/// The phase of an online move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Preparing,
@@ -132,7 +132,7 @@ impl Online {
     }
 }
 
-/// The online state of a move with options, of a move's plan, or of an import that follows its source.
+/// The operation's [`Online`] state. A move that has options, a move's plan and an online import have one.
 pub fn of(operation: &Operation) -> Option<&Online> {
     match operation.task.as_deref()? {
         Task::Move(task) => task.online.as_deref(),

@@ -17,8 +17,8 @@ pub(crate) fn shares_database(operation: &Operation) -> bool {
 }
 
 /// Whether this kind may run during an online move. A drill may not, because its scratch database would keep the
-/// tenant's roles on the source from being dropped. A drift check may not, because it would report the replica
-/// identities that the move has set as drift.
+/// tenant's roles on the source from being dropped. A drift check may not, because the move has changed replica
+/// identities, and the check would report that as drift.
 pub(crate) fn runs_beside(kind: Kind) -> bool {
     matches!(kind, Kind::Backup | Kind::Verify | Kind::Expire | Kind::Export)
 }

@@ -106,7 +106,7 @@ pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option
     by_drill.or(by_size).map(|copy| copy.saturating_add(FIXED_PAUSE_MS))
 }
 
-/// The state of a new move. Its plan is set if the registry knows already that it is offline.
+/// The state of a new move. Its plan is already set if State shows an obstacle to an online move.
 pub(crate) fn begin(
     state: &State,
     order: &move_tenant::Start,

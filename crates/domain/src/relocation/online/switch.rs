@@ -1,7 +1,7 @@
 //! Decides when a tenant may switch to its copy, and holds its clients during the pause.
 //!
-//! During a hold, clients delay new transactions. That only spares them errors. What prevents writes to the source is
-//! that its agent closes the database.
+//! During a hold, clients delay new transactions. The hold only spares them errors: it is the source's agent that
+//! prevents writes, by closing the database.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +30,8 @@ pub struct Hold {
     pub since: Stamp,
     /// `None`: the agent was silent for too long, and clients are not held.
     pub renewed: Option<Stamp>,
-    /// The target's epoch at `since`. The switch fails if that epoch changes, because a standby that is promoted later
-    /// may have a stale copy, which an earlier attempt marked as complete.
+    /// The target's epoch at `since`. The switch fails if that epoch changes: a newly promoted standby may have a stale
+    /// copy that still looks complete, because an earlier attempt marked it so.
     pub target_epoch: Epoch,
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn request(state: &mut State, at: Stamp, order: &Request) -> Result<C
     Ok(operation::store(state, at, operation))
 }
 
-/// The operation whose open attempt at `follow_changes` the agent names.
+/// The operation that `order` names. Refuses unless the order is for its current attempt at `follow_changes`.
 pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, Refusal> {
     let is_open = |operation: &&Operation| {
         let Some((step, Direction::Forward)) = operation.open_step() else {

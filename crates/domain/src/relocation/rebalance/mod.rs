@@ -41,7 +41,7 @@ pub struct Plan<'a> {
     pub uneven: Vec<String>,
     /// The tenants whose move would help but that must stay, by slug, with the reason: bad health or a failed move.
     pub staying: BTreeMap<String, String>,
-    /// More moves would help than the request allows.
+    /// The plan stopped at the request's limit on moves, although more moves would help.
     pub is_limited: bool,
 }
 

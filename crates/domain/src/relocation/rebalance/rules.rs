@@ -42,7 +42,7 @@ impl<'a> Rules<'a> {
     /// Checks that a tenant may move. The error explains why not.
     pub fn check(&mut self, tenant: &Tenant, from: &'a Group, to: &'a Group) -> Result<(), String> {
         if tenant.placement.group != from.name {
-            return Err("a move to it has not finished".to_owned());
+            return Err(format!("a move to group {} has not finished", from.name));
         }
         let route = self.routes.entry((&from.name, &to.name));
         if let Some(why) = route.or_insert_with(|| route_obstacle(self.state, from, to)) {
@@ -85,8 +85,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count, because the next
-/// check of that move will find the same cause or show that the cause is gone.
+/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count, because that check
+/// runs again before the next move, and shows whether the cause is still there.
 fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
     let ended = state.ended.iter();
     let recent = ended.filter(|(at, _)| now.millis_since(*at) < FAILURE_HOURS * 3_600_000);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::values::Name;
 
-/// A smaller difference in load is never worth a move. It equals one statement that runs a quarter of the time.
+/// The smallest difference in load that is worth a move. It equals one statement that runs a quarter of the time.
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
@@ -38,7 +38,7 @@ pub struct Usage {
 pub struct Limits {
     /// Two groups are even while their difference is at most this percentage of the higher figure.
     pub tolerance_percent: u32,
-    /// A smaller difference in size is never worth a move.
+    /// The smallest difference in size that is worth a move.
     pub min_size_gap_bytes: u64,
     pub max_moves: usize,
 }
@@ -47,7 +47,7 @@ pub struct Limits {
 #[derive(Clone, Debug)]
 pub struct Group<'a> {
     pub region: &'a Name,
-    /// A larger disk gets a larger share. `None`: it counts as the mean of the others.
+    /// A group with a larger disk gets a larger share of the data. `None`: assume the mean of the other groups' disks.
     pub disk_bytes: Option<u64>,
     /// The total size of the databases that the group can still take. Tenants that leave do not add to it, so that the
     /// moves can run in any order.

@@ -34,7 +34,7 @@ const GOALS: [Goal; 10] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Build {
-    /// If it names no regions, the template goes to one with capacity, preferably one that has tenants of the channel.
+    /// If this names no regions, a region with capacity is chosen, preferably one that has tenants of the channel.
     pub create: Create,
     pub template: Template,
 }

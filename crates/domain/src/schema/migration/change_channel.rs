@@ -1,7 +1,7 @@
 //! Moves a tenant to another channel that has every migration which the tenant has applied.
 //!
 //! The two channels may number those migrations differently. So the change is followed by a migration operation that
-//! runs no version's file. In it, the agent only renumbers the applied migrations that are recorded in the database.
+//! runs no migration file: the agent only renumbers the applied migrations that are recorded in the database.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

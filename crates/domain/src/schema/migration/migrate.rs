@@ -1,4 +1,4 @@
-//! The operation that takes one tenant to another version, and the pin that keeps it at one.
+//! The operation that migrates one tenant to another version, and the command that pins a tenant at a version.
 //!
 //! The operation has one step, which runs a single file and is repeated, so the registry records each version. After a
 //! failure, the step's undo cleans up and reports the database's version. Versions that were applied stay applied.
@@ -54,7 +54,8 @@ pub enum Repair {
 pub struct Request {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// A number or name. Empty: the version that `repair` results in, or else the one that the tenant should have.
+    /// The target version's number or name. If it is empty, the target is the version that `repair` results in or,
+    /// without a repair, the version that the tenant should have.
     pub version: String,
     pub locks: LockLimits,
     pub repair: Option<Repair>,
@@ -104,7 +105,7 @@ pub struct Migrate {
 pub struct Changed {
     pub version: u32,
     pub checksum: String,
-    /// The moment before that version's file started.
+    /// The time just before that version's file began to run.
     pub started: Option<Stamp>,
     pub is_complete: bool,
     pub half_applied: Option<HalfApplied>,

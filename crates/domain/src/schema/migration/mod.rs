@@ -42,7 +42,7 @@ pub struct Migrations {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantSchema {
-    /// The moment before each of its latest versions was applied.
+    /// For each of the tenant's latest versions, the time just before it was applied.
     pub restore_points: BTreeMap<u32, Stamp>,
     pub half_applied: Option<HalfApplied>,
     /// The channel's `repeatables_changed` when the repeatable files last ran in this tenant.

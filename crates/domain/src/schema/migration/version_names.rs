@@ -18,7 +18,7 @@ pub struct Found {
     pub number: u32,
     /// The text was read as a position in the list.
     pub is_by_place: bool,
-    /// Another version, whose name has the same number as the text.
+    /// A different version that the text could also mean, because that version's name starts with this number.
     pub other: Option<u32>,
 }
 

@@ -119,7 +119,7 @@ pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
     changed.is_some_and(|changed| changed >= tenant.created && applied != Some(changed))
 }
 
-/// Refuses a downgrade that lacks a down script, and names the restore that would reach the same version.
+/// Refuses a downgrade that lacks a down script, and suggests a restore that would reach the same version.
 pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Result<(), Refusal> {
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
     let highest = highest(state, tenant);

@@ -43,7 +43,7 @@ pub struct Edits {
     pub proposal: Option<Proposal>,
     /// The last edit that did not take effect, and why.
     pub refused: Option<(u64, String)>,
-    /// Earlier rules that still apply to rows which some sink has stored. Oldest first.
+    /// Earlier rules, oldest first. They are kept while a sink may still have rows that were sent under them.
     pub earlier: Vec<Earlier>,
 }
 

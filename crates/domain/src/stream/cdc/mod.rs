@@ -41,7 +41,7 @@ pub const TABLES_MAX: usize = 5_000;
 /// The size limit for one stream's table names and encoded masking rules.
 /// 2,000 tables of 16 columns need about 900 KiB.
 pub const RULES_BYTES_MAX: usize = 1_280 << 10;
-/// The same two limits in release 0.2, whose agents get the rules of all their streams in every message.
+/// `TABLES_MAX` and `RULES_BYTES_MAX` in release 0.2, whose agents get the rules of all their streams in every message.
 const TABLES_MAX_0_2: usize = 200;
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 /// The prefix of a stream's resource name in audit records.
@@ -70,8 +70,8 @@ pub struct Cdc {
 pub struct Definition {
     pub spec: Spec,
     pub paused: bool,
-    /// An agent has accepted one of its streams, or it had no stream to check. While this is false, an agent's refusal
-    /// of a stream removes the whole definition.
+    /// Whether an agent has accepted one of this definition's streams, or there was no stream to check. While this is
+    /// false, an agent's refusal of a stream removes the whole definition.
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
@@ -325,8 +325,9 @@ pub fn sinks_of<'a>(
     own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
-/// Whether a group has streams whose `accepted` equals the argument. Only accepted streams make a group switch to
-/// `wal_level = logical`, because a stream that may still be refused must not cause a restart of PostgreSQL.
+/// Whether a group has accepted streams or, if `accepted` is false, streams that are not yet accepted. Only accepted
+/// streams make a group switch to `wal_level = logical`, because a stream that may still be refused must not cause a
+/// restart of PostgreSQL.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
@@ -372,7 +373,7 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Keeps channels' streams from sending a copy's rows.
+/// Marks a tenant as a clone, so that it gets no stream from its channel.
 pub(crate) fn mark_copy(state: &mut State, id: &TenantId) {
     if state.cluster.version >= version::RELEASE_0_2 {
         state.cdc.copies.insert(id.clone());

@@ -27,7 +27,7 @@ pub struct Observed {
     pub received: Stamp,
     pub generation: u64,
     pub phase: Phase,
-    /// Its tables have passed the check, whatever has failed since.
+    /// The agent has found that the stream's tables can be streamed. This stays true after a later failure.
     pub accepted: bool,
     pub position: Option<Position>,
     pub lag_bytes: u64,
@@ -49,7 +49,7 @@ pub struct Observed {
     pub ended: bool,
 }
 
-/// What must be committed of a primary's reports.
+/// The parts of a primary's reports that must be committed to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {

@@ -72,7 +72,7 @@ impl Status<'_> {
         })
     }
 
-    /// Whether something that `detail` names keeps it from sending, such as an open transaction.
+    /// Whether the stream is blocked, for example by an open transaction. `detail` names the cause.
     pub fn is_waiting(&self) -> bool {
         self.phase != Phase::Paused && self.observed.is_some_and(|seen| !seen.waiting.is_empty())
     }

@@ -13,9 +13,9 @@ use super::event::{Event, EventLog};
 use crate::ids::Stamp;
 use crate::machine::operation::clip;
 
-/// The longest pause of an endpoint that is down.
+/// The longest backoff while an endpoint is down.
 const OUTAGE_PAUSE_MAX_MS: u64 = 60_000;
-/// The longest pause of a subject whose event is rejected, and the longest `Retry-After`.
+/// The longest backoff for a subject whose event is rejected. It also caps an endpoint's `Retry-After`.
 const REJECTED_PAUSE_MAX_MS: u64 = 300_000;
 /// Limits the rate of requests to an endpoint that rejects everything.
 const AFTER_REJECTION_MS: u64 = 50;

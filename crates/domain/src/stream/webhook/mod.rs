@@ -108,7 +108,7 @@ pub enum Order {
     Remove(Name),
     /// Only writes an audit record: a test event is about to be sent.
     Test(Name),
-    /// Sends the retained events from this time on again.
+    /// Resends the retained events that happened at or after `since`.
     Replay {
         name: Name,
         since: Stamp,

@@ -61,9 +61,9 @@ impl Update {
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // Changing another principal's URL needs an explicit take-over. If the creator stayed, an admin could redirect
-        // events that only the creator may see. If the take-over were implicit, the webhook could start sending more
-        // events than intended.
+        // Changing the URL of another principal's webhook needs an explicit take-over. If the creator stayed the same,
+        // an admin could redirect events that only the creator may see. If the take-over were implicit, the webhook
+        // could start sending more events than intended.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",

@@ -90,7 +90,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
     Ok(Change::tenant(&order.tenant))
 }
 
-/// A process's confirmation that it has no connection with a version older than this, and will open none.
+/// A process's confirmation that it has stopped using all versions of the password older than `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acknowledge {

@@ -308,7 +308,7 @@ fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
 }
 
 /// One step for each unfenced group that has held the tenant, and for each group that must erase a store. Steps that
-/// erase stores come first, so that a group that is down does not delay deleting the key.
+/// erase stores come first, so that a group that is down does not delay deleting the tenant's backup key.
 fn assign_steps(
     state: &State,
     tenant: &TenantId,

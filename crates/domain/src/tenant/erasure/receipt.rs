@@ -67,7 +67,8 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
         entry(
             "agents' records",
             Fate::NotChecked,
-            "a connected agent replaces its record of the tenant after the deletion; it holds names, and no backup key",
+            "a connected agent replaces its record of the tenant after the deletion; the record holds names, \
+             but no backup key",
         ),
         entry(
             "disks of hosts",
@@ -222,7 +223,7 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
     } else if one.is_earlier_id {
         "erase it by that id"
     } else if one.gone_live {
-        "it has gone live, or descends from a copy that has, so --with-copies leaves it; delete and erase it yourself"
+        "it has gone live, or descends from a copy that has, so --with-copies skips it; delete and erase it yourself"
     } else {
         "erase it with --with-copies"
     };
@@ -334,12 +335,12 @@ fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
 fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entry {
     let (fate, why) = match keep_ms.map(|keep_ms| erasure.requested.plus_millis(keep_ms)) {
         Some(until) if now < until => {
-            (Fate::Remains(Some(until)), "the date assumes that new ones keep succeeding")
+            (Fate::Remains(Some(until)), "the date assumes that new backups keep succeeding")
         }
-        Some(_) => (Fate::NotChecked, "the scheduled ones should have expired"),
-        None => (Fate::NotChecked, "this node schedules none"),
+        Some(_) => (Fate::NotChecked, "the scheduled backups should have expired"),
+        None => (Fate::NotChecked, "this node schedules no backups"),
     };
-    let what = "those from before the erasure hold its names, and its encrypted passwords and audit key";
+    let what = "backups from before the erasure hold the tenant's names, encrypted passwords and encrypted audit key";
     entry("registry backups", fate, format!("{what}; {why}"))
 }
 

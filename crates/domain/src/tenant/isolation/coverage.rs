@@ -1,4 +1,4 @@
-//! What one round of the isolation check covered. A round closes no finding in an area that it did not cover.
+//! What one round of the isolation check covered. A round can close findings only in what it covered.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub struct CheckCoverage {
 }
 
 impl CheckCoverage {
-    /// Whether an open finding that this round did not find again is closed.
+    /// Whether to close an open finding that this round no longer reports.
     /// `is_here` is false if the finding's tenant has left the group, which closes the finding.
     pub fn closes(&self, rule: Rule, tenant: Option<&TenantId>, subject: &str, is_here: bool) -> bool {
         if self.truncated {

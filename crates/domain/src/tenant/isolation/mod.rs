@@ -80,7 +80,7 @@ impl ObservedFinding {
         FindingId::from_random(u64::from_be_bytes(first))
     }
 
-    /// A placeholder for the findings of a rule about a tenant that are not reported singly.
+    /// A placeholder for further findings with this rule and tenant, which the report does not list individually.
     pub fn more(rule: Rule, tenant: Option<TenantId>) -> ObservedFinding {
         let of = tenant.as_ref().map(|tenant| format!(", of {tenant}"));
         ObservedFinding {

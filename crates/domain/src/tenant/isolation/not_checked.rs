@@ -1,4 +1,4 @@
-//! The rules that cannot be checked on an external server, which are never reported as passed.
+//! The isolation rules that cannot be checked on an external server. They are never reported as passed.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ enum Need {
     Capability(&'static str),
 }
 
-/// Each rule that has a need, and what to report if the need is not met.
+/// The rules whose checks need extra access, each with what it needs and the reason to report if that is missing.
 const NEEDS: [(Rule, Need, &str); 4] = [
     (
         Rule::Clear,

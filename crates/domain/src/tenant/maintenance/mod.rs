@@ -183,7 +183,7 @@ impl Run {
         self.results.insert(tenant.clone(), result);
     }
 
-    /// Cancels the tenants that have no operation.
+    /// Marks the run as cancelled, and records that result for each waiting tenant and each running integrity check.
     fn stop(&mut self) {
         self.is_cancelled = true;
         let checks = self.running.iter().filter(|(_, operation)| operation.is_none());

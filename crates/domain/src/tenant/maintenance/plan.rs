@@ -1,4 +1,4 @@
-//! Decides which waiting tenants of the maintenance runs can begin.
+//! Decides which waiting tenants of the maintenance runs can be maintained now.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The tenants that can begin now, older runs first. A run's limit per group also counts the tenants that other runs
-/// are maintaining there.
+/// The tenants whose maintenance can begin now, older runs first. A run's limit per group also counts the tenants that
+/// other runs are maintaining there.
 pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     let mut runs: Vec<&Run> = open(state).collect();
     runs.sort_by_key(|run| run.started);

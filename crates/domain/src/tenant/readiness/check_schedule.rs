@@ -4,10 +4,10 @@
 pub const PROVED_MS: u64 = 180_000;
 /// How long the result of an isolation check inside a database stays valid. It is longer because these checks are slow.
 pub const AUDITED_MS: u64 = 1_200_000;
-/// A round's share of work grows with the number of tenants only up to this many, which bounds its cost. With more
-/// tenants, covering all of them takes longer.
+/// The work of one round grows with the number of tenants, but only up to this many tenants, which bounds its cost.
+/// With more tenants, covering all of them takes longer.
 const RENEWED_MAX: usize = 1_000;
-/// How late a cycle may finish. It is the longest interval between two rounds.
+/// How late a cycle through all tenants may finish. It equals the longest interval between two rounds.
 const LATE_MS: u64 = 60_000;
 
 /// How many tenants each round must cover, so that every result is renewed before it expires.

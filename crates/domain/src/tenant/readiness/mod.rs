@@ -149,8 +149,8 @@ pub fn delta(
                 (Some(Cause::Epoch), why)
             }
             ProbeOutcome::In { schema_version } => {
-                // Ignore another version during a migration, because each file commits before the registry learns of
-                // it.
+                // Ignore a version mismatch during a migration, because each file commits before the registry learns
+                // of it.
                 let is_migrating =
                     state.holder(&id).is_some_and(|o| o.kind == crate::machine::operation::Kind::Migrate);
                 match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {

@@ -161,7 +161,7 @@ impl<'a> SealedRow<'a> {
     fn into_sealed(self) -> Result<Sealed, InvalidPieces> {
         let SealedRow(kid, version, nonce, aad, ciphertext) = self;
         let parts = Parts { kid, version, nonce, aad, ciphertext };
-        Sealed::new(parts).ok_or(InvalidPieces("a sealed secret of gigabytes"))
+        Sealed::new(parts).ok_or(InvalidPieces("an encrypted secret is too large"))
     }
 }
 

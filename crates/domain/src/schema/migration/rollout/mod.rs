@@ -79,7 +79,7 @@ pub struct Rollout {
     pub ended: Option<Stamp>,
     /// The revision at which it started, which orders the rollouts.
     pub started: Revision,
-    /// Set if the actor's own command migrates the tenants. It is how many commands run at once, across all instances.
+    /// How many commands run at once, across all instances. Set only if the actor's own command migrates the tenants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<u32>,
 }

@@ -142,8 +142,9 @@ pub(in crate::schema::migration) fn start(
     Ok(rollout.store(state))
 }
 
-/// The most common version among the selected tenants, which new tenants get after a rollback. Up-to-date tenants count
-/// too. Otherwise, rolling back a few tenants that were far behind would take the whole channel back to their version.
+/// The most common version among the selected tenants. New tenants get this version after a rollback. Up-to-date
+/// tenants count too. Otherwise, rolling back a few tenants that were far behind would take the whole channel back to
+/// their version.
 fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {

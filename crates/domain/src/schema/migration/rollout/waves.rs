@@ -22,11 +22,11 @@ pub enum Canary {
     Tenants(Vec<TenantId>),
 }
 
-/// Which tenants make the next wave or waves.
+/// Selects the tenants of the next wave or waves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum WaveRule {
-    /// Until this share of all tenants is reached.
+    /// Enough tenants that this wave and the earlier ones cover this percentage of all tenants.
     Percent(u32),
     Region(Name),
     Label(String, String),
@@ -56,7 +56,7 @@ impl WaveRule {
     }
 }
 
-/// Named waves, none of them empty but the last, which takes the remaining tenants.
+/// The waves, with their names. The last wave takes the remaining tenants, and is the only one that may be empty.
 pub(super) struct Division<'a> {
     pub(super) waves: Vec<(String, Vec<&'a Tenant>)>,
     pub(super) has_canary: bool,

@@ -60,7 +60,10 @@ pub async fn commit(
     let (reason, source) = match timeout_at(deadline, committing).await {
         Ok((Ok(()), false)) => return Ok(()),
         Ok((Err(error), false)) if is_rollback(&error) => return Err(CommitError::NotCommitted(error)),
-        Ok((Ok(()), true)) => ("PostgreSQL warned, as it does when it stops waiting for the standbys", None),
+        Ok((Ok(()), true)) => (
+            "PostgreSQL sent a warning during COMMIT, as it does when it stops waiting for the standbys",
+            None,
+        ),
         Ok((Err(error), _)) => ("the connection was lost after COMMIT was sent", Some(error)),
         Err(_) => ("PostgreSQL did not answer COMMIT in time", None),
     };

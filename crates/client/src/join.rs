@@ -58,7 +58,7 @@ pub async fn join_agent(
     join_as(nodes, token, own, postgres, postgres_hosts, false).await
 }
 
-/// Joins an agent of an external group, whose PostgreSQL a provider runs. The server certificate is for the agent's own
+/// Joins an agent of an external group, where a provider runs PostgreSQL. The server certificate is for the agent's own
 /// `hosts`, not for the provider's.
 pub async fn join_external_agent(
     nodes: &[String],
@@ -140,7 +140,7 @@ async fn enroll_under(
     Ok(Enrolled { identity, principal_id: answer.principal_id, nodes: answer.api_addresses })
 }
 
-/// Joins a registry node that will be reachable under these addresses, and supports these cluster versions.
+/// Joins a registry node. The node will be reachable at the given addresses, and supports the `known` cluster versions.
 pub async fn join_node(
     nodes: &[String],
     token: &JoinToken,

@@ -63,9 +63,9 @@
 //! version before 1.0, and a new major version after it.
 //!
 //! # Features
-//! - `tracing`, on by default, so that a broken watch or a failed certificate renewal does not go unnoticed:
-//!   logs and spans. Each names tenants by their ids. `commit`, which reports a commit whose outcome is unknown, needs it too.
-//! - `axum`: [`TenantDb`] is an extractor, and [`Refused`] a response.
+//! - `tracing`: logs and spans, which name tenants by id. It is on by default, so that a broken watch or a failed
+//!   certificate renewal does not go unnoticed. The `commit` function also needs this feature.
+//! - `axum`: [`TenantDb`] is an extractor, and [`Refused`] is a response.
 //! - `token`: `token::Tokens` verifies signed tokens.
 //! - `metrics`: `Fleet::register_metrics`.
 //! - `mock`: `FleetMock`.
@@ -77,7 +77,7 @@
 //!   └─► pools (by tenant, placement, credential) ─► PostgreSQL, sslmode=verify-full
 //! ```
 
-#![cfg_attr(not(feature = "tracing"), allow(unused_variables, reason = "some things are there to be logged"))]
+#![cfg_attr(not(feature = "tracing"), allow(unused_variables, reason = "some variables are only logged"))]
 
 mod cache;
 #[cfg(feature = "tracing")]

@@ -41,8 +41,8 @@ impl Selector {
         Claim::subject(&format!("{issuer}|{subject}")).map(Selector::of).map_err(|e| invalid("subject", e))
     }
 
-    /// Parses user input: `domain:a.example`, `header:X-Tenant: a`, `subject:iss|sub`, `slug:a`;
-    /// without a prefix, a text with a dot is a domain and any other a slug.
+    /// Parses user input: `domain:a.example`, `header:X-Tenant: a`, `subject:iss|sub` or `slug:a`.
+    /// Text without a prefix is a domain if it contains a dot, and a slug otherwise.
     pub fn parse(text: &str) -> Result<Selector, Error> {
         let is_kind = |kind: &str| matches!(kind, "domain" | "header" | "subject" | "slug");
         match text.split_once(':').filter(|(kind, _)| is_kind(kind)) {
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn invalid_selectors_are_rejected() {
         for text in ["", "a b", "10.0.0.1", "header:none", "slug:A", "subject:x", "domain:-a.example"] {
-            assert!(Selector::parse(text).is_err(), "{text:?} passed");
+            assert!(Selector::parse(text).is_err(), "{text:?} was accepted");
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Its pools connect to the endpoints in those events.
 //!
-//! Not a part of the API: it is for the benches and tests of this crate, and may change with any of them.
+//! This module is not part of the API. It is for this crate's benchmarks and tests, and may change at any time.
 
 use std::time::Instant;
 

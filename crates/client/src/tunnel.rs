@@ -126,9 +126,10 @@ impl Shared {
     fn route(&self, kind: u8, id: u32, payload: Vec<u8>) -> io::Result<()> {
         let mut routes = self.routes.lock();
         match (kind, routes.get(&id)) {
-            (DATA, Some(route)) => {
-                route.incoming.try_send(payload).map_err(|_| invalid("a window is exceeded"))?
-            }
+            (DATA, Some(route)) => route
+                .incoming
+                .try_send(payload)
+                .map_err(|_| invalid("the peer exceeded a stream's flow-control window"))?,
             (ACK, Some(route)) => route.window.add_permits(1),
             (CLOSE, _) => drop(routes.remove(&id)),
             // The stream was closed at this end meanwhile.
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_not_read_holds_up_no_other_and_loses_nothing() {
+    async fn unread_stream_keeps_its_data_and_does_not_block_other_streams() {
         let (mut near, mut far) = pair();
         let (mut stalled, mut unread) = stream(&mut near, &mut far).await;
         let sent: Vec<u8> = (0..3 * WINDOW * FRAME_BYTES_MAX).map(|at| (at % 251) as u8).collect();
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_that_breaks_the_rules_ends_the_connection() {
+    async fn protocol_violation_ends_the_connection() {
         let too_long = [&[DATA, 0, 0, 0, 1][..], &u32::MAX.to_be_bytes()].concat();
         let flood = frame(DATA, 1, &vec![0; FRAME_BYTES_MAX]).repeat(WINDOW + 4);
         for bytes in [frame(99, 1, b""), too_long, [frame(OPEN, 1, b""), flood].concat()] {

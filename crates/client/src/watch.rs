@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(
             away(&StreamEnd::Resume, true, PAUSE_MAX, 1.0),
             PAUSE_MAX,
-            "a longer backoff stays as long"
+            "relisting must not shorten a longer backoff"
         );
     }
 

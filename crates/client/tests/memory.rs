@@ -54,21 +54,21 @@ fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
     feed.list((0..TENANTS).map(|number| stand::hospital(number, 5)), 9);
     let each = |when: &str| {
         let bytes = (HELD.load(Ordering::Relaxed) - before) / TENANTS as usize;
-        println!("{bytes} bytes a tenant {when}");
-        assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant {when}");
+        println!("{bytes} bytes per tenant {when}");
+        assert!(bytes <= BYTES_MAX, "{bytes} bytes per tenant {when}");
         assert!(bytes > 50, "the cache seems to be empty: {bytes}");
     };
-    each("when they are listed");
+    each("after the listing");
     for number in 0..TENANTS {
         feed.change(stand::hospital(number, 10 + number), 10 + number);
     }
     feed.bookmark(10 + TENANTS);
-    each("after each has changed");
+    each("after every tenant has changed");
     for number in [0, TENANTS / 2, TENANTS - 1] {
         for name in
             [Selector::domain(&stand::domain(number)).unwrap(), Selector::slug(&stand::slug(number)).unwrap()]
         {
-            let found = fleet.resolve(&name).now_or_never().expect("from memory").unwrap();
+            let found = fleet.resolve(&name).now_or_never().expect("the tenant is cached").unwrap();
             assert_eq!(found.slug(), stand::slug(number));
             assert_eq!(found.changed.0, 10 + number);
         }
@@ -81,7 +81,7 @@ fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
     }
     let copies = HELD.load(Ordering::Relaxed) - before;
     let cores = rustix::thread::sched_getaffinity(None).unwrap().count() as usize;
-    println!("{copies} bytes more on {cores} cores that have been busy with each");
+    println!("{copies} bytes in the local caches of {cores} cores, after repeated lookups of every tenant");
     assert!(copies <= cores * COPIES_BYTES_MAX, "{copies}");
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -90,7 +90,7 @@ fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
     runtime.block_on(open_pools(&fleet, &feed, SOME..SOME + FEW));
     let kept = HELD.load(Ordering::Relaxed).saturating_sub(before) / FEW as usize;
     println!("{kept} bytes more for each tenant that has had a pool");
-    assert!(kept <= 10, "{kept} bytes are kept of each pool");
+    assert!(kept <= 10, "{kept} bytes remain allocated for each closed pool");
     drop(runtime);
 
     let (_fleet, feed) = stand::fleet();
@@ -101,8 +101,8 @@ fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
         ((HELD.load(Ordering::Relaxed) - before) / tenants as usize, tenants)
     });
     let (bytes, tenants) = each.filter(|(_, tenants)| *tenants >= FEW).max().unwrap();
-    println!("{bytes} bytes a tenant at the most while they come one by one: at {tenants}");
-    assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant at {tenants}");
+    println!("adding tenants one by one peaks at {bytes} bytes per tenant, with {tenants} tenants");
+    assert!(bytes <= BYTES_MAX, "{bytes} bytes per tenant with {tenants} tenants");
 }
 
 /// Opens the tenants' pools one after the other, without connecting.

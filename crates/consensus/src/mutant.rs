@@ -41,7 +41,7 @@ pub enum Mutant {
     SkipVersionGate,
     /// The cluster version is raised without checking what the other nodes support.
     RaiseAlone,
-    /// The first change under a new leader has the revision of the one before it.
+    /// The first change under a new leader reuses the revision of the previous change.
     ReuseRevision,
     /// A node reports zero staleness, however old its last contact with the leader is.
     UnderstateAge,
@@ -51,7 +51,7 @@ pub enum Mutant {
     BookmarkAhead,
     /// A restore accepts unsigned records.
     RestoreTakesUnsigned,
-    /// A backup is marked complete without being read back.
+    /// A backup is marked complete without being verified.
     MarkUnread,
     /// A backup's completion marker overwrites an existing one.
     OverwriteMark,
@@ -132,7 +132,8 @@ impl Mutant {
 pub fn check(requested: Option<&str>) -> Result<(), String> {
     match requested {
         Some(name) if cfg!(not(feature = "mutants")) => Err(format!(
-            "REEVE_MUTANT asks for {name}, and this program carries no mutants; build it with the feature `mutants`"
+            "REEVE_MUTANT asks for {name}, but this program was built without mutants; build it with the \
+             feature `mutants`"
         )),
         _ => Ok(()),
     }

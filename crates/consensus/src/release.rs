@@ -56,7 +56,7 @@ pub fn check(version: u32) -> Result<(), String> {
 
 fn unfit(version: u32) -> String {
     format!(
-        "this cluster is at version {version}, and this program ({}) knows {}; {NEXT}",
+        "this cluster is at version {version}, and this program ({}) knows versions {}; {NEXT}",
         program(),
         known()
     )

@@ -23,7 +23,7 @@ pub struct Settings {
     pub disk: DiskSettings,
 }
 
-/// Heartbeats and elections. After a leader dies, writes are back after about
+/// Heartbeats and elections. After a leader dies, writes succeed again after about
 /// `election_max + (election_min ..= election_max) + 50 ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {

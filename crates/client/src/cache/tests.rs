@@ -76,7 +76,7 @@ fn forget_former_keeps_a_newer_resolution() {
 }
 
 #[test]
-fn non_serving_tenant_is_no_fallback_after_its_lease() {
+fn non_serving_tenant_is_not_a_fallback_after_its_lease() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Suspended, 5), 5, now);
     let mut fenced = wire(2, State::Active, 5, &[]);
@@ -102,7 +102,7 @@ fn watch_confirmations_renew_only_guarded_entries() {
     assert!(is_fresh(&cache, 3, later));
     assert!(
         !is_fresh(&cache, 1, later + LEASE + Duration::from_millis(1)),
-        "the watch has stopped confirming"
+        "the entry must expire once the watch stops confirming it"
     );
 }
 
@@ -130,7 +130,7 @@ fn stale_response_restores_a_removed_tenant_for_one_lease_at_most() {
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
     cache.confirm(12, now + 2 * LEASE);
-    assert!(!is_fresh(&cache, 1, now + 2 * LEASE), "the watch must not renew it");
+    assert!(!is_fresh(&cache, 1, now + 2 * LEASE), "the watch must not renew an entry from a stale response");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn tenant_missing_from_a_new_listing_is_removed() {
     cache.listing_ends(20, now);
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     assert!(is_fresh(&cache, 2, now));
-    assert!(is_fresh(&cache, 3, now), "it was cached at a later revision than the listing");
+    assert!(is_fresh(&cache, 3, now), "an entry newer than the listing must stay cached");
 }
 
 #[test]
@@ -267,13 +267,13 @@ fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
     // Updating or removing the previous owner does not affect the claim.
     cache.changed(12, &[resolution(1, State::Active, 12)], &[], now);
     cache.changed(13, &[], &[resolution(1, State::Active, 12).tenant.clone()], now);
-    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
+    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
     assert_eq!(held.slug(), "s2");
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     // That also holds if no update ever removed the claim from the previous owner.
     cache.changed(14, &[both(3, 14)], &[], now);
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
-    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
+    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
     assert_eq!(held.slug(), "s3");
     cache.learn_nobody(&domain, 16, now);
     cache.learn_nobody(&slug(3), 16, now);
@@ -310,8 +310,8 @@ fn readers_never_see_data_older_than_a_completed_change() {
     };
     let read = || loop {
         let at_least = ended.load(Ordering::Acquire);
-        let Lookup::Fresh(held) = cache.look_up(&slug(1), now) else { panic!("nothing held") };
-        assert!(held.changed.0 >= at_least, "{} after {at_least}", held.changed);
+        let Lookup::Fresh(held) = cache.look_up(&slug(1), now) else { panic!("expected a fresh entry") };
+        assert!(held.changed.0 >= at_least, "read revision {} after {at_least} was written", held.changed);
         if at_least == LAST {
             return;
         }

@@ -1,4 +1,4 @@
-//! Begins a transaction, and tries again while the tenant changes its server.
+//! Begins a transaction, and retries during a failover or an online move.
 
 use std::{sync::Arc, time::Instant};
 

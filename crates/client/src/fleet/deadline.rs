@@ -21,7 +21,8 @@ impl Deadline {
     }
 
     /// Whether the caller may keep waiting. `is_held` means that the tenant is paused for the switch of an online move.
-    /// That restarts the timeout, up to `switch_timeout`, so that the new group has time to admit the tenant.
+    /// The timeout then starts again, so that the new group has time to admit the tenant. These restarts never extend
+    /// the total wait beyond `switch_timeout`.
     pub(super) fn may_wait(&mut self, is_held: bool, now: Instant) -> bool {
         let waited = now - self.began;
         if is_held {

@@ -39,7 +39,7 @@ impl TenantFilter {
         self
     }
 
-    /// Also the copies that `reeve restore --as` made.
+    /// Also selects the copies that `reeve restore --as` made.
     pub fn include_copies(mut self) -> TenantFilter {
         self.include_copies = true;
         self
@@ -78,7 +78,8 @@ impl<E: fmt::Display> fmt::Display for JobError<E> {
 impl<E: fmt::Debug + fmt::Display> std::error::Error for JobError<E> {}
 
 impl Fleet {
-    /// Runs `job` for each of [these tenants](Fleet::tenants), `concurrency` at a time. A failure stops no other tenant.
+    /// Runs `job` for each of [these tenants](Fleet::tenants), `concurrency` at a time. If the job fails for one
+    /// tenant, it still runs for the others.
     pub async fn for_each_tenant<E, Job: Future<Output = Result<(), E>>>(
         &self,
         filter: &TenantFilter,

@@ -122,7 +122,7 @@ impl FleetMock {
         }
     }
 
-    /// Sets what a [`TenantFilter`] selects the tenant by.
+    /// Sets the tenant's attributes that a [`TenantFilter`] matches on.
     pub fn attributes(&self, tenant: &TenantId, channel: &str, labels: &[(&str, &str)], is_copy: bool) {
         let attributes = Attributes {
             channel: channel.to_owned(),
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_job_skips_copies_and_a_failure_stops_no_other_tenant() {
+    async fn a_job_skips_copies_and_continues_after_one_tenant_fails() {
         let mock = FleetMock::new();
         for slug in ["a", "b", "copy"] {
             let tenant = mock.tenant(slug, [Selector::slug(slug).unwrap()]);

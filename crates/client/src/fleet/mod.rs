@@ -187,9 +187,9 @@ impl Fleet {
         waited.map_err(|_| Error::Invalid { what: "watch", why: "it is disabled".to_owned() })
     }
 
-    /// Finds the tenant. An ACTIVE one is served from memory for a while when no node answers; one that is
-    /// suspended, fenced or unknown is not. While its group elects a new primary, this waits for up to
-    /// [`Limits::patience`](crate::Limits::patience). While it switches to another group, this waits for up to
+    /// Finds the tenant. When no node answers, an active tenant is served from memory for a while, but a suspended,
+    /// fenced or unknown one is not. While the tenant's group elects a new primary, this call waits for up to
+    /// [`Limits::patience`](crate::Limits::patience). While the tenant switches to another group, it waits for up to
     /// [`Builder::switch_timeout`].
     pub async fn resolve(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
         let span = Span::resolve();

@@ -57,8 +57,8 @@ mod tests {
         away.silent(began);
         assert_eq!(leave(999), None);
         assert_eq!(leave(1_000), Some(CallPermit::One), "one caller probes");
-        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "the others wait for the probe");
-        assert_eq!(leave(5_000), Some(CallPermit::One), "the probe has timed out");
+        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "the others use their fallback during the probe");
+        assert_eq!(leave(5_000), Some(CallPermit::One), "a new probe starts after the first one times out");
         away.answered();
         assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Anybody); 2]);
     }

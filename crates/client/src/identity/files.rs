@@ -54,7 +54,8 @@ impl IdentityFiles {
         super::keep_fresh(api, credentials, Some(self), drop).await;
     }
 
-    /// Renews the certificate now, in `credentials` and in these files. Of several processes that try at once, one renews.
+    /// Renews the certificate now, in `credentials` and in these files. If several processes try at once, only one of
+    /// them renews it.
     pub async fn renew(&self, api: &Api, credentials: &Credentials) -> Result<(), Error> {
         let refused =
             |why: &str| Error::Invalid { what: "identity", why: format!("{} {why}", self.chain.display()) };

@@ -53,7 +53,7 @@ pub fn keep_host() -> KeepHost {
     MapRequestLayer::new(keep)
 }
 
-/// The tenant of a call, from its request's extensions, behind a [`TenantInterceptor`] or a
+/// Returns the tenant of a call from its request's extensions. The service must be behind a [`TenantInterceptor`] or a
 /// [`TenantLayer`](crate::TenantLayer).
 pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
     let Some(tenant) = found(extensions).await? else {

@@ -59,7 +59,11 @@ impl CacheFile {
         };
         let content = rest.strip_prefix(VERSION).and_then(|body| Content::decode(body).ok());
         let Some(content) = content.filter(|content| content.owner == self.owner) else {
-            warn!(path = %self.path.display(), "the offline cache is damaged, or is of another service, network or release; starting empty");
+            warn!(
+                path = %self.path.display(),
+                "the offline cache is damaged, or belongs to another service, network or release; \
+                 starting empty"
+            );
             return Ok(HashMap::new());
         };
         let tenants = content.tenants.into_iter().filter_map(from_record);

@@ -1,4 +1,5 @@
-//! Saved addresses and passwords, with which a service at a cut-off site resolves and opens pools, also after a restart.
+//! Saves addresses and passwords, so that a service can resolve tenants and open pools while the registry is
+//! unreachable, even after a restart.
 //!
 //! ```text
 //! watch ─► cache ─► sync, which fetches the passwords ─► memory and file ─► Fleet, while no node answers
@@ -25,7 +26,7 @@ use crate::{Error, Resolution, Selector};
 pub(crate) struct OfflineCache {
     file: CacheFile,
     saved: RwLock<Saved>,
-    /// The last call of the sync task reached no node.
+    /// Whether the last call of the sync task failed to reach any node.
     is_cut_off: AtomicBool,
     /// Ends the sync task, which releases its passwords.
     closing: CancellationToken,

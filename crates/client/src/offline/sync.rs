@@ -1,4 +1,4 @@
-//! The task that copies the tenants that the watch delivers into the offline cache, and fetches their passwords.
+//! A task that copies tenants from the watch into the offline cache, and fetches their passwords.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -125,7 +125,10 @@ impl OfflineSync {
                 Ok(identity::RenewalOutcome::Renewed) => memory.renewed_for = wanted,
                 Ok(_) => {}
                 Err(error) => {
-                    warn!(%error, "the certificate is too short for the offline limit, and was not renewed")
+                    warn!(
+                        %error,
+                        "the certificate's lifetime is too short for the offline limit, and its renewal failed"
+                    )
                 }
             }
         }

@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The delay between farewells. A farewell is an acknowledgement that this process holds no credential of a tenant any
-/// more. Farewells count towards the rate limit for fetching credentials, and at this pace use a tenth of it. The delay
-/// is skipped when there is a backlog.
+/// more. Farewells count towards the rate limit for fetching credentials, and at this pace use a tenth of that limit.
+/// The delay is skipped when there is a backlog.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Sends the acknowledgements from `due` in order. They go before any farewell, because a rotation may wait for them.

@@ -268,7 +268,7 @@ mod tests {
     async fn idle_tenant_is_acknowledged_at_once_and_an_untracked_one_never() {
         let (held, mut acks, tenant) = held();
         held.hear(&tenant, v(7));
-        assert!(acks.try_recv().is_err(), "nothing was ever held");
+        assert!(acks.try_recv().is_err(), "an untracked tenant must not be acknowledged");
         drop(held.lease(&tenant, v(7)));
         held.hear(&tenant, v(8));
         assert_eq!(acks.try_recv().unwrap().version, 8);
@@ -318,7 +318,7 @@ mod tests {
         let (held, mut acks, tenant) = held();
         drop(held.lease(&tenant, (1, 1, 5)));
         let restored = held.lease(&tenant, (1_000, 1_000, 4));
-        assert!(restored.is_some(), "the process would need a restart");
+        assert!(restored.is_some(), "the earlier version must be usable without restarting the process");
         assert_eq!(acks.try_recv().unwrap().version, 4);
     }
 }

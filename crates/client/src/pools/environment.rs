@@ -41,7 +41,7 @@ pub(super) fn pins_address() -> bool {
     std::env::var_os("PGHOSTADDR").is_some()
 }
 
-/// The first address of the host that accepts a connection, or else its last.
+/// The first address of the host that accepts a connection. If none does, the host's last address.
 async fn address_of(host: &str, port: u16) -> io::Result<IpAddr> {
     let mut addresses: Vec<_> = lookup_host((host.trim_matches(['[', ']']), port)).await?.collect();
     let last = addresses.pop().ok_or(io::ErrorKind::NotFound)?;

@@ -47,7 +47,7 @@ struct State {
     held: Option<Arc<PgConnectOptions>>,
     /// When the last hold ended.
     released_at: Option<Instant>,
-    /// Connections from before this moment lead to a server that the tenant has left.
+    /// Connections opened before this moment go to a server that the tenant has left.
     moved_at: Option<Instant>,
 }
 
@@ -90,7 +90,8 @@ impl Gate {
         }
     }
 
-    /// Ends a hold. `change` gets the options from before it. With `has_moved`, the pool's connections are replaced.
+    /// Ends a hold. `change` receives the options that the pool had before the hold. If `has_moved` is true, the pool's
+    /// connections are replaced.
     pub(super) fn release(
         &self,
         pool: &PgPool,

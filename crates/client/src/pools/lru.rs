@@ -22,7 +22,8 @@ pub(super) struct PoolCache<P> {
     /// Pools with an old credential. New callers do not get them. They stay open for existing callers, unless another
     /// pool needs their share of the connection budget.
     draining: Vec<Slot<P>>,
-    /// The tenants that are held (paused) while they switch to another group, each with its placement at the start.
+    /// The tenants that are held (paused) while they switch to another group, each with the placement that it had when
+    /// the hold began.
     held: HashMap<String, u64>,
     pools_max: usize,
 }
@@ -267,11 +268,11 @@ mod tests {
         assert_eq!(
             pool_cache.evict(EvictionFilter::IdleAt(at(2) - Duration::from_nanos(1))),
             None,
-            "b has just been lent"
+            "b was handed out too recently to count as idle"
         );
         let then = at(2) + Duration::from_nanos(1);
         assert_eq!(pools(pool_cache.put(key("d", 1, 1), "d", then)), ["b"]);
-        assert_eq!(pool_cache.evict(EvictionFilter::IdleAt(then)), None, "c and d have just been lent");
+        assert_eq!(pool_cache.evict(EvictionFilter::IdleAt(then)), None, "c and d were just handed out");
         assert_eq!(pools(pool_cache.put(key("e", 1, 1), "e", then)), ["busy a"], "no pool is idle");
         assert_eq!(pools(pool_cache.evict(EvictionFilter::IdleAt(at(3)))), ["c"]);
     }
@@ -292,7 +293,7 @@ mod tests {
         let busy = EvictedPool { key: key("a", 1, 1), pool: "busy a" };
         pool_cache.leave(busy, at(0));
         assert_eq!(pool_cache.evict(EvictionFilter::Any), None, "a busy draining pool would not close soon");
-        assert!(pool_cache.take_older("a", &(1, 1, 2)).is_empty(), "it is already draining");
+        assert!(pool_cache.take_older("a", &(1, 1, 2)).is_empty(), "a draining pool must not be taken again");
         assert_eq!(pools(pool_cache.take_older("a", &(1, 2, 2))), ["busy a"]);
     }
 

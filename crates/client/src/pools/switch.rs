@@ -13,7 +13,7 @@ impl Pools {
         let mut pool_cache = self.account.pool_cache.lock();
         let held_at = pool_cache.held_at(tenant);
         let has_moved = held_at.is_some_and(|held_at| held_at < placement);
-        // After the switch, the new primary may have yet to admit the tenant.
+        // After the switch, the new primary may not have admitted the tenant yet.
         if resolution.is_switching() || has_moved && resolution.is_changing_primary() {
             for open in pool_cache.hold(tenant, placement) {
                 open.gate.hold(&open.pool, &open.runtime);

@@ -134,11 +134,11 @@ async fn pools_of_a_suspended_or_removed_tenant_are_closed() {
     let lent = get(&pools, &resolution(1, 1)).await.unwrap();
     let suspended = Resolution { state: State::Suspended, ..resolution(1, 1) };
     pools.supersede(&suspended);
-    assert!(closes(&lent, Duration::from_secs(5)).await, "suspended");
+    assert!(closes(&lent, Duration::from_secs(5)).await, "a suspended tenant's pool must close");
     // The tenant is active again, with the same placement.
     let lent = get(&pools, &resolution(1, 1)).await.unwrap();
     pools.gone(&resolution(1, 1).tenant);
-    assert!(closes(&lent, Duration::from_secs(5)).await, "gone");
+    assert!(closes(&lent, Duration::from_secs(5)).await, "a removed tenant's pool must close");
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn callers_waiting_for_a_pool_that_cannot_open_fail_together() {
     let all = (0..20).map(|_| pools.get(&tenant, Access::Write, unseal));
     let all = futures::future::join_all(all).await;
     assert!(all.iter().all(Result::is_err));
-    assert!(tries.get() <= 3, "{} tries, one after the other", tries.get());
+    assert!(tries.get() <= 3, "the callers made {} attempts in turn", tries.get());
 }
 
 #[tokio::test]
@@ -204,7 +204,7 @@ async fn freed_share_goes_to_the_caller_that_evicted_the_pool() {
     assert!(futures::poll!(&mut maker).is_pending());
     former.close_event().await;
     tokio::task::yield_now().await;
-    assert_eq!(free(&pools), 0, "a later caller could take the freed share");
+    assert_eq!(free(&pools), 0, "the freed share must stay reserved for the evicting caller");
     maker.await.unwrap();
 }
 
@@ -321,7 +321,7 @@ async fn shares_collected_from_smaller_pools_stay_with_the_evicting_caller() {
     first.close_event().await;
     tokio::task::yield_now().await;
     assert!(futures::poll!(&mut maker).is_pending());
-    assert_eq!(small.budget.taken(), 4, "a later caller could take the freed half");
+    assert_eq!(small.budget.taken(), 4, "the freed half must stay reserved for the evicting caller");
 }
 
 #[tokio::test]

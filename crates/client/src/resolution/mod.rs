@@ -25,7 +25,7 @@ pub struct Resolution {
     pub epoch: Epoch,
     pub credential_version: u64,
     pub schema_version: u32,
-    /// Revision at which this last changed.
+    /// The revision at which this resolution last changed.
     pub changed: Revision,
     /// Why connecting would fail, according to the agent's login probe; `None` if the tenant is ready.
     pub not_ready: Option<Box<NotReady>>,
@@ -92,7 +92,8 @@ impl Resolution {
         &self.home.group
     }
 
-    /// The primary; none while the group is fenced or elects a new one, and while the tenant switches to another group.
+    /// The primary. `None` while the group is fenced or is electing a new primary, and while the tenant switches to
+    /// another group.
     pub fn write(&self) -> Option<&Host> {
         self.home.write.as_ref()
     }

@@ -175,7 +175,7 @@ type Read = Result<(), Refused>;
 fn either(left: Read, right: Read) -> Read {
     match (left, right) {
         (Err(refused), _) | (_, Err(refused)) if !refused.is_absence() => Err(refused),
-        // If both are missing, report the token, because the caller can supply it.
+        // If both are missing, report the missing token, because the caller can supply it.
         (Err(Refused::TokenMissing), Err(_)) => Err(Refused::TokenMissing),
         (Err(_), right) => right,
         (Ok(()), _) => Ok(()),

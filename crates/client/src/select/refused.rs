@@ -46,7 +46,7 @@ pub enum Refused {
     /// The token failed verification.
     #[error("the token is not valid: {0}")]
     TokenInvalid(InvalidToken),
-    /// Two of its selectors do not resolve to the same tenant.
+    /// Two of the request's selectors do not resolve to the same tenant.
     #[error("the request names two tenants")]
     Mismatch(Mismatch),
     /// The tenant could not be found, or its database could not be reached.
@@ -158,7 +158,7 @@ mod tests {
     use reeve_types::TenantId;
 
     #[test]
-    fn the_list_holds_every_reason_with_its_status() {
+    fn doc_table_lists_each_reason_with_its_status() {
         let list = include_str!("refused.rs").lines().filter(|line| line.starts_with("/// | "));
         let list: Vec<&str> = list.collect();
         let own = [

@@ -31,7 +31,7 @@ pub(super) struct Key {
 }
 
 impl KeySet {
-    /// Reads a JWKS document. Keys that cannot be used are skipped, as RFC 7517 asks; one must be left.
+    /// Reads a JWKS document. Unusable keys are skipped, as RFC 7517 asks. Fails if no usable key is left.
     pub(super) fn parse(text: &str) -> Result<KeySet, Error> {
         let set: Document = serde_json::from_str(text).map_err(|e| invalid(e.to_string()))?;
         let mut keys = HashMap::new();

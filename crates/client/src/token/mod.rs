@@ -1,7 +1,7 @@
 //! Verifies signed tokens (JWT) and reads the tenant from their claims.
 //!
 //! ```text
-//! token ─► size, kind ─► issuer it names ─► key it names, with that key's one algorithm ─► signature ─► exp, nbf, iss, aud ─► tenant
+//! token ─► size, type ─► find issuer ─► find key and its algorithm ─► signature ─► exp, nbf, iss, aud ─► tenant
 //! ```
 //! Issuers and keys are configured in advance: a token cannot trigger a key fetch or choose the algorithm. Symmetric
 //! keys are rejected, because a service that can verify with one can also sign with it.
@@ -22,7 +22,7 @@ use self::{claims::Claims, keys::KeySet};
 pub use crate::select::{InvalidToken, Verified, Verify};
 use crate::{Error, Selector};
 
-/// The longest token. One with 200 groups, the most that Microsoft Entra includes, has about 12 KiB.
+/// The maximum token size. A token with 200 groups, the most that Microsoft Entra includes, is about 12 KiB.
 pub const BYTES_MAX: usize = 64 * 1024;
 /// How far the clocks of issuers may be off.
 const LEEWAY_S: u64 = 30;

@@ -205,7 +205,7 @@ fn the_key_chooses_the_algorithm() {
 
 /// Most identity providers sign with RSA.
 #[test]
-fn an_rsa_key_verifies_the_one_algorithm_it_is_for() {
+fn rsa_key_accepts_only_its_own_algorithm() {
     let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
     let public = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key());
     let mut jwk = json!({ "kty": "RSA", "n": B64.encode(public.n), "e": B64.encode(public.e) });
@@ -347,10 +347,10 @@ fn key_set_accepts_only_public_keys_with_a_matching_algorithm() {
     };
     let secret = json!({ "kty": "oct", "k": "c2VjcmV0", "kid": "s" });
     assert!(parse(&[signer.jwk(), secret]).is_err(), "a symmetric key must be rejected");
-    assert!(parse(&[signer.jwk(), signer.jwk()]).is_err(), "the same id twice");
+    assert!(parse(&[signer.jwk(), signer.jwk()]).is_err(), "a duplicate key id must be rejected");
     for alg in ["HS256", "RS256", "ES384", "EdDSA", "RSA-OAEP", "none"] {
         let odd = with_field(signer.jwk(), "alg", alg);
-        assert!(parse(&[odd]).is_err(), "{alg} on P-256");
+        assert!(parse(&[odd]).is_err(), "a P-256 key must not be accepted for {alg}");
     }
     let mut exchanging = signer.jwk();
     exchanging["key_ops"] = json!(["deriveKey"]);

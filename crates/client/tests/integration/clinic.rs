@@ -1,4 +1,4 @@
-//! Runs the example `clinic` as a process, with two hospitals in a real fleet that are selected by host.
+//! Runs the example `clinic` as a process against a real fleet. Requests select one of two hospitals by host.
 //!
 //! ```text
 //! this test ─HTTP─► clinic ─gRPC, mTLS─► three registry nodes, one of which is killed
@@ -135,13 +135,13 @@ async fn unknown_hosts_and_wrong_tokens_are_rejected(clinic: &Clinic, signer: &S
 
     ensure!(clinic.ask("GET /healthz", "127.0.0.1", None, "").await? == (200, json!("ok")));
     let (_, page) = clinic.ask("GET /metrics", "127.0.0.1", None, "").await?;
-    let page = page.as_str().context("no page")?;
+    let page = page.as_str().context("the metrics response is not text")?;
     for line in ["reeve_client_tenant_mismatches_total 2", "reeve_client_watch_connected 1"] {
         ensure!(page.lines().any(|shown| shown == line), "{line} is not in {page}");
     }
     let idle =
         page.lines().find_map(|line| line.strip_prefix(r#"reeve_client_pool_connections{state="idle"} "#));
-    ensure!(idle.context("no connections")?.parse::<u32>()? > 0, "{page}");
+    ensure!(idle.context("the metric of idle connections is missing")?.parse::<u32>()? > 0, "{page}");
     Ok(())
 }
 

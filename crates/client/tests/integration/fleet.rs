@@ -194,7 +194,7 @@ async fn older_success_does_not_undo_a_refusal() {
     });
     let node = cluster.node(1, handler).await;
     let fleet = fleet(&cluster, &[&node], false);
-    for expected in ["not active", "behind"] {
+    for expected in ["the tenant is suspended", "the response is older than the refusal"] {
         let refused = fleet.resolve(&cho_ray()).await;
         assert!(refused.is_err(), "{expected}: {refused:?}");
         assert!(!matches!(refused, Err(Error::Unknown(_))), "{refused:?}");
@@ -276,7 +276,7 @@ async fn watched(cluster: &Cluster, number: u64) -> (Node, Streams) {
     let (arrived, streams) = mpsc::unbounded_channel();
     let handler: Handler = Arc::new(move |path, message| {
         if !path.ends_with("/Watch") {
-            return Box::pin(async { Err(Status::unavailable("only the watch lives")) });
+            return Box::pin(async { Err(Status::unavailable("this node serves only Watch")) });
         }
         let request = v1::WatchRequest::decode(message).unwrap();
         let (send, receive) = mpsc::unbounded_channel();
@@ -298,7 +298,7 @@ fn delta(revision: u64, state: State) -> Event {
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !holds().await {
-        assert!(begun.elapsed() < Duration::from_secs(10), "never: {what}");
+        assert!(begun.elapsed() < Duration::from_secs(10), "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -317,22 +317,25 @@ async fn watch_fills_the_cache_and_applies_changes() {
     assert_eq!(node.calls(), 1, "the watch must be the only call");
 
     events.send(delta(10, State::Suspended)).unwrap();
-    until("suspended", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::NotServing { .. })))
-        .await;
+    until("the tenant is suspended", async || {
+        matches!(fleet.resolve(&cho_ray()).await, Err(Error::NotServing { .. }))
+    })
+    .await;
 
     // A slow consumer is disconnected, and resumes after the last revision that it received.
     events.send(Event::Lagged(event::Lagged { resume_after_revision: 10 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 10);
     events.send(delta(12, State::Active)).unwrap();
-    until("active again", async || fleet.resolve(&cho_ray()).await.is_ok()).await;
+    until("the tenant is active again", async || fleet.resolve(&cho_ray()).await.is_ok()).await;
 
     // After compaction the client lists again, and removes tenants that are missing from the listing.
     events.send(Event::Compacted(event::Compacted { oldest_revision: 100 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 0);
     events.send(Event::InitialDone(event::InitialDone { revision: 120 })).unwrap();
-    until("gone", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::Retry(_)))).await;
+    until("the tenant is removed", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::Retry(_))))
+        .await;
 }
 
 fn page(registry: &prometheus_client::registry::Registry) -> Vec<String> {
@@ -397,7 +400,7 @@ async fn metrics_count_resolves_until_the_fleet_is_dropped() {
     }
     assert!(!shown.iter().any(|line| line.contains("staleness")), "no watch has confirmed the cache");
     drop(fleet);
-    assert_eq!(page(&registry), ["# EOF"], "the metrics registry keeps the fleet alive");
+    assert_eq!(page(&registry), ["# EOF"], "the metrics registry must not keep the fleet alive");
 }
 
 #[tokio::test]
@@ -424,7 +427,7 @@ async fn metrics_show_the_watch_connection_and_cache_staleness() {
     let age: f64 = age.unwrap().parse().unwrap();
     assert!((0.0..5.0).contains(&age), "{age}");
     drop(events);
-    until("the watch is seen to be cut off", async || {
+    until("the metrics show the watch as disconnected", async || {
         page(&registry).contains(&"reeve_client_watch_connected 0".to_owned())
     })
     .await;
@@ -447,7 +450,7 @@ async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSende
 }
 
 #[tokio::test]
-async fn a_silent_watch_is_resumed_over_another_node() {
+async fn a_silent_watch_is_resumed_on_another_node() {
     is_resumed_elsewhere_after(async |_| {}).await;
 }
 

@@ -84,11 +84,11 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    waited.await.unwrap_or_else(|_| panic!("waited for {what}"));
+    waited.await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
 #[tokio::test]
-async fn processes_that_share_an_identity_renew_it_once_and_outlive_it() {
+async fn processes_that_share_an_identity_renew_it_once_and_work_after_the_old_certificate_expires() {
     let registry = Registry::new();
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
@@ -125,15 +125,17 @@ async fn certificate_is_renewed_in_memory_if_the_files_are_not_writable() {
     let nodes = [&one, &other].map(Node::addr);
     let in_memory = Fleet::builder().nodes(nodes).credentials(held.clone()).watch(false).build().unwrap();
     let before = held.serial();
-    until("both to be renewed", || held.serial() != before && registry.renewals.load(Ordering::SeqCst) >= 2)
-        .await;
+    until("both certificates to be renewed", || {
+        held.serial() != before && registry.renewals.load(Ordering::SeqCst) >= 2
+    })
+    .await;
     end_of(&first).await;
     drop(one);
     for fleet in [&on_disk, &in_memory] {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
     assert_eq!(files.credentials().unwrap().serial(), first.serial(), "the files must be unchanged");
-    assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "once each");
+    assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "each fleet must renew exactly once");
 }
 
 #[test]

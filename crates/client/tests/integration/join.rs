@@ -76,7 +76,7 @@ async fn an_agent_gets_both_certificates() {
 }
 
 #[tokio::test]
-async fn the_token_is_never_shown_to_a_cluster_with_another_root() {
+async fn the_token_is_never_sent_to_a_cluster_with_another_root() {
     let cluster = Arc::new(Cluster::new());
     let node = signing(&cluster, cluster.clone(), "hospital").await;
     let token = JoinToken::mint(pin_of(&Cluster::new().root.cert_pem).unwrap()).unwrap();

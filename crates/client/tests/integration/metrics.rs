@@ -8,7 +8,7 @@ use reeve_local::docs;
 
 const SOURCE: &str = include_str!("../../src/metrics.rs");
 
-/// One row of the reference page for each metric that a fleet with a confirmed watch exports.
+/// Builds a row of the reference page for each metric. The fleet has a confirmed watch, so it exports them all.
 fn shown() -> BTreeSet<String> {
     let (fleet, feed) = stand::fleet();
     feed.list([stand::hospital(1, 5)], 9);

@@ -64,7 +64,7 @@ async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     };
     fleet.api().groups().manage_replication(request).await?;
 
-    // The election's watch event closes the pool. From then on a call waits for the new primary, also without a watch.
+    // The election's watch event closes the pool. After that, calls wait for the new primary, even without a watch.
     tokio::time::timeout(TIMEOUT, old_pool.close_event()).await?;
     let unwatched = builder().watch(false).build()?;
     let ports = tokio::try_join!(write(&service), write(&unwatched))?;

@@ -138,7 +138,7 @@ async fn selectors_are_split_into_batches_with_bounded_concurrency() {
         let claims = claims(message);
         assert!(claims.len() <= NODE_MAX);
         for claim in &claims {
-            assert!(all.lock().unwrap().insert(claim.key.clone()), "{claim:?} twice");
+            assert!(all.lock().unwrap().insert(claim.key.clone()), "{claim:?} was requested twice");
         }
         let (inside, most) = (at_work.clone(), at_most.clone());
         Box::pin(async move {
@@ -158,7 +158,7 @@ async fn selectors_are_split_into_batches_with_bounded_concurrency() {
     assert_eq!((warm.known, warm.nobody.len(), warm.refused.len()), (6_001, 0, 0));
     assert_eq!(seen.lock().unwrap().len(), 6_001);
     let most = most.load(Ordering::SeqCst);
-    assert!((1..=4).contains(&most), "{most} at once");
+    assert!((1..=4).contains(&most), "{most} batches ran at once");
     let calls = node.calls();
     fleet.resolve(&slug("hospital-6000")).await.unwrap();
     assert_eq!(node.calls(), calls);

@@ -1,4 +1,4 @@
-//! A service without a watch warms up from a real registry and keeps resolving after it stops.
+//! A service without a watch warms up from a real registry, and keeps resolving after the registry stops.
 
 use std::time::Duration;
 

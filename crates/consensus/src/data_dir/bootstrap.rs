@@ -17,7 +17,7 @@ use crate::log::LogStore;
 use crate::snapshot::SnapshotStore;
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 
-/// The term and index of the new group's only entry, which stands for the State. The node leads in that term.
+/// The term and index of the new group's only log entry, which represents the State. The node is leader in that term.
 const TERM: u64 = 1;
 const INDEX: u64 = 1;
 

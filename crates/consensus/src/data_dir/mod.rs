@@ -79,7 +79,7 @@ impl DataDirLock {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!(
-                    "{} belongs to node {} of cluster {}, not to node {node_id} of {cluster}: {} says so",
+                    "{} belongs to node {} of cluster {}, not to node {node_id} of {cluster}, according to {}",
                     path.display(),
                     known.node_id,
                     known.cluster,
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_has_one_process_and_one_owner() {
+    fn lock_refuses_a_second_process_and_another_node_or_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let lost = DataDirLock::take(folder.path(), "hospital", 1).unwrap_err();
         assert!(lost.to_string().contains("lost its data"), "{lost}");

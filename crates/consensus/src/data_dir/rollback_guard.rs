@@ -70,7 +70,11 @@ impl RollbackGuard {
     /// Loads the saved indexes of the peers. `own` is the last index of this node's log.
     pub(crate) fn begin(&self, folder: &Path, fatal: Fatal, own: u64) {
         let held = read(folder).unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the saved log positions of the other nodes; they will report them again");
+            tracing::error!(
+                %error,
+                "cannot read the saved log positions of the other nodes; the nodes will report their \
+                 positions again"
+            );
             DurableIndexes::default()
         });
         self.0.own.store(own, Ordering::SeqCst);

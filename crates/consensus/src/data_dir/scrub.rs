@@ -13,7 +13,7 @@ use crate::log::tail_check;
 use crate::state_machine::StateMachine;
 use crate::threads::in_background;
 
-/// The longest single sleep of a pause, and so the longest delay to a shutdown.
+/// A pause sleeps in steps of at most this length, so that it delays a shutdown by no more than that.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl Consensus {

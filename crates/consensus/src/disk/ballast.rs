@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn ballast_is_created_with_enough_space_and_deleted_without() {
+    fn ballast_is_created_when_space_allows_and_deleted_when_space_is_low() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(1 << 20);
         take_when_possible(dir.path(), settings, 3 << 20).unwrap();

@@ -14,8 +14,8 @@ impl FullDiskDetector {
         FullDiskDetector { reserve, full: false }
     }
 
-    /// Records a measurement. The disk becomes full below the reserve, and stays full until 125% of the reserve is
-    /// free.
+    /// Records a measurement. The disk counts as full once its free space falls below the reserve, and stays full until
+    /// 125% of the reserve is free.
     pub(super) fn record(&mut self, free: u64, total: u64) {
         let reserve = self.reserve.min(total / RESERVE_PART);
         self.full = match self.full {
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_full_below_the_reserve_until_clearly_above_it() {
+    fn disk_stays_full_until_free_space_is_well_above_the_reserve() {
         let mut space = FullDiskDetector::new(100);
         let mut seen = |free| {
             space.record(free, 10_000);

@@ -296,6 +296,6 @@ mod tests {
         assert_eq!(decision, Decision::Refuse(vec![2, 3]));
         assert!(disk.refusal().is_some());
         disk.follows();
-        assert!(disk.refusal().is_none(), "the refusal would apply when this node leads again");
+        assert!(disk.refusal().is_none(), "a follower must not keep an outdated refusal");
     }
 }

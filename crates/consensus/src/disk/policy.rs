@@ -14,8 +14,8 @@ pub(super) enum Decision {
     Refuse(Vec<u64>),
 }
 
-/// A leader with a full or slow disk transfers to the healthy voter that has most of the log. If there is no such
-/// voter, a slow leader continues, and a full one stays leader but refuses writes.
+/// A leader with a full or slow disk transfers leadership to the healthy voter whose log is most up to date. If no
+/// voter is healthy, a slow leader continues, and a full one stays leader but refuses writes.
 pub(super) fn decide(
     me: (u64, DiskHealth),
     others: &BTreeMap<u64, DiskHealth>,

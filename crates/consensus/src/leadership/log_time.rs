@@ -1,8 +1,8 @@
-//! Log time: the timestamp that the leader writes into each entry, by which everything in State expires.
+//! Log time: the timestamp that the leader writes into each entry. Every expiry in the State is measured against it.
 //!
-//! A machine's clock may be off by years, and log time never goes back. One entry from such a leader would permanently
-//! expire every token and every remembered request. So the leader uses the median of the voters' clocks, which they
-//! send in their responses to its status. Without recent clocks from a majority, log time does not advance.
+//! A machine's clock may be off by years, and log time never goes back. One entry stamped that far ahead would
+//! expire every token and every remembered request. So the leader uses the median of the voters' clocks, which the
+//! voters send in their status responses. Without recent clocks from a majority, log time does not advance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

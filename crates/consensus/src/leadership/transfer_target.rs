@@ -21,13 +21,14 @@ fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> Disk
 }
 
 impl Consensus {
-    /// The voter to transfer to: one with a fast disk if possible, then the one with most of the log.
+    /// The voter to transfer leadership to. A fast disk matters most, and then the most up-to-date log.
     pub fn transfer_target(&self) -> Option<u64> {
         choose(&self.transfer_candidates(), |id| self.disk().health_of(id))
     }
 
-    /// Whether a peer last reported that its disk is not full. A peer with a full disk is no transfer target: it cannot
-    /// accept the newest entries, so it would lose the election, and the leader would serve no reads meanwhile.
+    /// Whether a peer last reported that its disk is not full. Leadership is never transferred to a peer with a full
+    /// disk: that peer cannot accept the newest entries, so it would lose the election, and the leader would serve no
+    /// reads meanwhile.
     pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_target_has_free_space_then_a_fast_disk_then_most_of_the_log() {
+    fn target_needs_free_space_and_is_ranked_by_disk_speed_then_log_length() {
         let transfer_candidates = BTreeMap::from([(2, 90), (3, 100), (4, 80)]);
         let chosen = |full: &[u64], slow: &[u64]| {
             choose(&transfer_candidates, |id| DiskHealth {

@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// About three times the size of the entries that a briefly absent follower has to catch up on.
+/// About three times the size of the entries that a follower misses during a brief disconnection.
 const BYTES_MAX: usize = 12 << 20;
 const ENTRIES_MAX: usize = 15_000;
 
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(read(&recent, 9, 10), None);
         assert_eq!(read(&EntryCache::default(), 0, 1), None);
         let small = recent.read(5, 9, 1).map(|found| found.len());
-        assert_eq!(small, Some(1), "at least one");
+        assert_eq!(small, Some(1), "a read returns at least one entry, even above the size limit");
     }
 
     #[test]

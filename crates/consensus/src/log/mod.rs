@@ -195,7 +195,7 @@ impl LogStore {
         Ok(state.last().max(state.purged()).map(|id| from_wal(*id)))
     }
 
-    /// The durable watermark's entry, if a log that ends at `last` lacks it.
+    /// The id of the entry at the durable watermark, if a log that ends at `last` does not reach it.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         self.shared.mark.lacking(last)
     }

@@ -134,7 +134,7 @@ fn unreadable(
             && sealer.open(&aad(*index), payload).is_err()
         {
             let why = format!(
-                "{} holds an entry {index} at byte {at} that cannot be decrypted: it is damaged, or was \
+                "{} holds an entry (index {index}, at byte {at}) that cannot be decrypted: it is damaged, or was \
                  encrypted for another position",
                 path.display()
             );
@@ -175,7 +175,7 @@ fn damage(bytes: &[u8], end: usize) -> Option<String> {
     match next {
         Some(at) => Some(format!("and has an intact record after it at byte {at}")),
         None if is_cut_short => None,
-        None => Some("and no part of it is missing".to_owned()),
+        None => Some("and the record there was not cut short by a crash".to_owned()),
     }
 }
 

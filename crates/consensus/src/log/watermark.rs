@@ -142,7 +142,7 @@ impl DurableWatermark {
         Ok(())
     }
 
-    /// The watermark's entry, if a log that ends at `last` lacks it.
+    /// The id of the entry at the watermark, if a log that ends at `last` does not reach it.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         let was = self.state.lock().saved.last?;
         // Compare the indexes too, not only the ids. A legitimate truncation lowers the watermark first, so a log with

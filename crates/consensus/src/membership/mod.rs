@@ -299,7 +299,7 @@ impl Consensus {
                 tracing::warn!(
                     nodes = ?needed,
                     "these removed nodes keep their votes, because too few other nodes are reachable and \
-                     have disk space to form a quorum; restore those, or add a node"
+                     have disk space to form a quorum; restore the other nodes, or add a node"
                 );
             }
             let Some(next) = next_move(&published.state, &group) else {

@@ -35,7 +35,7 @@ pub enum RemovalBlocker {
     #[error("node {0} is the last voter, and the cluster cannot run without one; add another one first")]
     LastVoter(u64),
     #[error(
-        "node {being_removed} is still being removed, and its vote is needed until then; remove node {node} \
+        "node {being_removed} is still being removed, and its vote is needed until that is done; remove node {node} \
          afterwards, and keep both running meanwhile"
     )]
     AnotherLeaves { node: u64, being_removed: u64 },
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_may_leave_and_a_live_one_that_is_needed_stays() {
+    fn dead_node_can_be_removed_but_one_needed_for_a_quorum_cannot() {
         let group = voters(&[1, 2, 3], &[1, 2]);
         assert_eq!(may_leave(&group, 3, false), Ok(()));
         let stays = RemovalBlocker::NoQuorum { node: 2, voters: 2, quorum: 2, healthy: 1 };
@@ -169,7 +169,8 @@ mod tests {
         assert_eq!(may_leave(&whole, 1, false), Ok(()));
     }
 
-    /// If two of four voters stop at once, two remain, but committing the first removal needs three.
+    /// Suppose two of four voters are removed and stopped at once. Two are left, but the first removal needs three
+    /// votes to commit.
     #[test]
     fn a_removal_waits_for_the_previous_one() {
         let mut group = voters(&[1, 2, 3], &[1, 2, 3]);
@@ -188,6 +189,6 @@ mod tests {
     fn the_last_voter_stays_even_with_force() {
         let single = voters(&[1], &[1]);
         assert_eq!(may_leave(&single, 1, true), Err(RemovalBlocker::LastVoter(1)));
-        assert_eq!(may_leave(&single, 2, false), Ok(()), "a learner is no voter");
+        assert_eq!(may_leave(&single, 2, false), Ok(()), "a learner can always be removed");
     }
 }

@@ -1,4 +1,4 @@
-//! gRPC channels to peers: four for each, kept until its address changes.
+//! gRPC channels to peers. Each peer has four channels, which are kept until the peer's address changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;

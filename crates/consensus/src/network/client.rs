@@ -195,7 +195,7 @@ impl RaftNetworkV2<C> for PeerClient {
         let reader = self.with_snapshot(&file, SnapshotStore::blocks).await;
         let reader = reader.map_err(|error| unreachable(error.to_string()))?;
         if reader.id() != id {
-            return Err(unreachable("a newer snapshot has replaced it".to_owned()));
+            return Err(unreachable("a newer snapshot has replaced the one to send".to_owned()));
         }
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_QUEUE);
         let taken = Arc::new(AtomicU64::new(0));

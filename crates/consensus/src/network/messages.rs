@@ -1,4 +1,4 @@
-//! The messages between nodes whose bytes differ from those of openraft's own types. Every release reads them.
+//! The messages between nodes that are encoded differently from openraft's own types, so that every release reads them.
 
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};

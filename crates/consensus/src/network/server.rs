@@ -124,7 +124,7 @@ impl PeerServer {
             self.is_on_roll(envelope.from) || by_vote && self.consensus.is_member(envelope.from) || leads();
         match is_allowed {
             true => self.consensus.others().remind(envelope.receiver_held),
-            false => Err(Status::permission_denied("this node was removed")),
+            false => Err(Status::permission_denied("the calling node was removed")),
         }
     }
 

@@ -95,7 +95,7 @@ mod tests {
         let (one, other) = (entry("ann", Some("r-1")), entry("ann", Some("r-2")));
         under_way.write(3, &one);
         assert!(under_way.holds(&one) && !under_way.holds(&other));
-        assert!(!under_way.holds(&entry("ben", Some("r-1"))), "the same id from another actor");
+        assert!(!under_way.holds(&entry("ben", Some("r-1"))), "another actor's request is distinct");
         assert!(!under_way.holds(&entry("ann", None)));
         under_way.write(3, &entry("ann", None));
         assert!(under_way.holds(&entry("ann", None)), "a request without an id is identified by its command");

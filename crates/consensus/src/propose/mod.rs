@@ -38,7 +38,7 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Entries hold only metadata. A larger one would delay all entries after it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// A schema push lists thousands of files in one entry, and masking rules thousands of tables. Both are rare.
+/// A schema push lists thousands of files in one entry, and masking rules list thousands of tables. Both are rare.
 const LARGE_ENTRY_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
 /// Batches under way at once.
 const BATCHES_MAX: usize = 4;
@@ -216,7 +216,7 @@ impl Consensus {
             return Ok(None);
         };
         if let LeaderDecision::Committed(committed) = &verdict {
-            // Read your own writes: this node answers only once it has the change, too.
+            // Read your own writes: respond only after this node has applied the change too.
             self.wait_for_revision(committed.revision).await;
         }
         Ok(Some(verdict))

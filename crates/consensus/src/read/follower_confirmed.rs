@@ -69,12 +69,12 @@ mod tests {
         let vote = Vote::new_committed(3, 1);
         assert!(confirms(2, vote, &[&[1, 2, 3]]));
         assert!(confirms(2, vote, &[&[1, 2], &[1, 2, 3]]));
-        assert!(!confirms(2, vote, &[&[1, 2, 3, 4]]), "two of four are no quorum");
+        assert!(!confirms(2, vote, &[&[1, 2, 3, 4]]), "two of four voters are not a quorum");
         assert!(!confirms(2, vote, &[&[1, 2, 3, 4, 5]]));
-        assert!(!confirms(4, vote, &[&[1, 2, 3]]), "a learner");
+        assert!(!confirms(4, vote, &[&[1, 2, 3]]), "a learner does not count");
         assert!(!confirms(1, vote, &[&[1, 2, 3]]), "the leader counts once");
-        assert!(!confirms(2, vote, &[&[2, 3, 4]]), "a leader that was removed");
-        assert!(!confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]), "a quorum of the old configuration only");
+        assert!(!confirms(2, vote, &[&[2, 3, 4]]), "a removed leader does not count");
+        assert!(!confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]), "both configurations need a quorum");
         assert!(!confirms(2, vote, &[]));
     }
 

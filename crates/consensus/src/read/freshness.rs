@@ -15,8 +15,8 @@ const CONTACTS_MAX: usize = 64;
 
 /// The status messages that this node has received from the leader.
 ///
-/// The network may delay a message. So the leader echoes the clock reading that this node last reported, and a message
-/// counts as sent at that reading, however long it travelled.
+/// The network may delay a message. So the leader echoes the clock reading that this node last reported, and this node
+/// treats the message as sent at the time of that reading, however long it was in transit.
 #[derive(Clone)]
 pub(crate) struct Freshness {
     contacts: Arc<Mutex<VecDeque<LeaderContact>>>,
@@ -96,7 +96,7 @@ impl Freshness {
         contacts.push_back(contact);
     }
 
-    /// The upper bound on staleness at `applied_index`. `None` if this node has applied no contact's commit index.
+    /// The upper bound on staleness at `applied_index`. `None` if every contact's commit index is still ahead of it.
     pub(crate) fn staleness(&self, applied_index: u64) -> Option<Duration> {
         self.staleness_at(applied_index, time::now())
     }

@@ -21,7 +21,7 @@ use super::{Consensus, Unavailable};
 use crate::mutant::Mutant;
 use crate::network::channels::ChannelKind;
 
-/// Readers that wait for one round.
+/// The maximum number of readers that wait for one round.
 const WAITING_MAX: usize = 4096;
 const ROUND_LIMIT: Duration = Duration::from_secs(2);
 /// A round costs the cluster about as much as serving this many reads. After a round with at least this many readers,

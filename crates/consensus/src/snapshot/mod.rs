@@ -121,9 +121,9 @@ impl SnapshotStore {
         Ok(taken)
     }
 
-    /// The newest snapshot. Only its header is read, because the state machine applies no entries during this call.
-    /// Fails if that snapshot is known to be damaged. An older one is no substitute, because the log entries after it
-    /// may have been purged.
+    /// The newest snapshot. Only its header is read, because a longer read would keep the state machine from applying
+    /// entries. Fails if that snapshot is known to be damaged. An older one is no substitute, because the log entries
+    /// after it may have been purged.
     pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let mut tries = 0;
         loop {

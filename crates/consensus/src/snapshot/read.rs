@@ -141,7 +141,7 @@ fn read_header(store: &SnapshotStore, path: &Path, from: &mut impl Read) -> io::
     let header = store.sealer.open(b"snapshot/header", &header).map_err(|e| damaged(path, &e.to_string()))?;
     let header: Header = rmp_serde::from_slice(&header).map_err(|e| damaged(path, &e.to_string()))?;
     if header.format != FORMAT || header.cluster != store.cluster {
-        return Err(damaged(path, "it has another cluster's name or another format"));
+        return Err(damaged(path, "it belongs to another cluster or has an unknown format"));
     }
     Ok(header.meta)
 }
@@ -210,5 +210,5 @@ fn damage_location(store: &SnapshotStore, path: &Path) -> io::Result<String> {
         }
         at += 8 + len;
     }
-    Ok(format!("from byte {at} on: its end"))
+    Ok(format!("from byte {at} on: the damage is after the last block"))
 }

@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(
             compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 5),
             DivergenceOutcome::Torn,
-            "two of five are no majority"
+            "two of five are not a majority"
         );
     }
 

@@ -30,7 +30,8 @@ impl Health {
     }
 }
 
-/// The order in which to try the nodes: starting at the preferred one, with nodes in backoff last, by remaining time.
+/// The order in which to try the nodes. It starts at the preferred node. Nodes in backoff come last, sorted by their
+/// remaining backoff.
 pub(crate) fn order(nodes: &[Health], preferred: usize, now: Instant) -> Vec<usize> {
     let mut order: Vec<usize> = (0..nodes.len()).map(|i| (preferred + i) % nodes.len()).collect();
     // The sort is stable, so healthy nodes keep their order.

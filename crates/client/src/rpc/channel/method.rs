@@ -114,7 +114,7 @@ fn describe(rpc: &Signature) -> Method {
         false if begins(&["GetActivity", "GetLoadHistory", "CancelSession", "ReadErrors"]) => {
             Some(TRANSFER_TIMEOUT)
         }
-        // The registry searches among all tenants.
+        // The registry considers all tenants to compute the plan.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
         // The registry reads the checkpoint from the store.
         false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),

@@ -140,7 +140,7 @@ impl Failover {
         self.nodes.failed(node.0);
     }
 
-    /// Prefers the next node from now on, without a backoff. This node works, but its data may be stale.
+    /// Prefers the next node from now on. `node` gets no backoff: it works, but its data may be stale.
     pub(crate) fn pass_over(&self, node: AnsweredBy) {
         let next = (node.0 + 1) % self.nodes.list.len().max(1);
         self.nodes.preferred.store(next, Ordering::Relaxed);

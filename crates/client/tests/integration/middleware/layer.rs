@@ -121,7 +121,7 @@ impl Verify for SlugListVerifier {
 }
 
 #[tokio::test]
-async fn a_token_of_several_tenants_needs_the_request_to_select_one_of_them() {
+async fn request_must_select_one_of_the_tenants_that_its_token_names() {
     let house = TwoTenants::open().await;
     let route = get(async |db: TenantDb, request: Request<Body>| {
         let token = request.extensions().get::<Verified>().unwrap();

@@ -91,7 +91,7 @@ async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     let mut all = Vec::new();
     for hospital in HOSPITALS {
         let pool = pool(service, hospital).await.with_context(|| hospital.to_owned())?;
-        let mut session = pool.acquire().await.context("no session is left")?;
+        let mut session = pool.acquire().await.context("the pool has no connection available")?;
         all.push(session_state(&mut session).await?);
     }
     Ok(all)
@@ -131,7 +131,7 @@ const SCENARIOS: [Scenario; 8] = [
         inner.rollback().await?;
         transaction.rollback().await?;
     }),
-    scenario!("a transaction that sqlx knows nothing of", pool => {
+    scenario!("a transaction begun with a raw BEGIN", pool => {
         let mut session = pool.acquire().await?;
         session.execute("BEGIN").await?;
         session.execute("UPDATE patient SET family_name = 'NOBODY'").await?;
@@ -156,7 +156,7 @@ const SCENARIOS: [Scenario; 8] = [
         listener.listen_all(["admissions", "discharges"]).await?;
         listener.unlisten("discharges").await?;
     }),
-    scenario!("rows that are still on their way", pool => {
+    scenario!("a result that is still streaming", pool => {
         use futures::TryStreamExt;
         let mut session = pool.acquire().await?;
         let mut rows = session.fetch("SELECT repeat('x', 1000) FROM generate_series(1, 2000)");
@@ -245,7 +245,7 @@ async fn no_session_state_is_leaked(fleet: &reeve_local::Fleet) -> Result<()> {
                 }
             }
             polls += 1;
-            ensure!(polls < POLLS_MAX, "{what} never ends");
+            ensure!(polls < POLLS_MAX, "the scenario never completes: {what}");
         }
         eprintln!("{what}: cancelled after each of {polls} polls");
         ensure!(polls > 2, "{what} completed before it could be cancelled");
@@ -274,7 +274,7 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
     for polls in 0..=most {
         for hospital in HOSPITALS {
             match cancelled_after(polls, coming_in(hospital)).await {
-                Some(outcome) => ensure!(outcome?.patients == hospital, "another hospital's patients"),
+                Some(outcome) => ensure!(outcome?.patients == hospital, "read another hospital's rows"),
                 None => {
                     left.insert(polls);
                 }
@@ -289,7 +289,7 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
         };
         whole.await.with_context(|| format!("the budget is not fully available after {polls} polls"))?;
     }
-    eprintln!("coming in: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
+    eprintln!("opening a session: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
     ensure!((0..least).all(|polls| left.contains(&polls)), "{least} awaits: {left:?}");
     // `least` depends on scheduling: on a busy machine more responses have arrived before they are awaited.
     ensure!(most > 10, "a connection was opened with only {most} awaits");

@@ -37,7 +37,7 @@ async fn write_pool(fleet: &Fleet) -> Result<PgPool, Error> {
     fleet.pool(&tenant, Access::Write).await
 }
 
-/// The tenant at this server. The revision must grow with each change.
+/// The tenant's resolution, with this server as its primary. `mod_revision` must grow with each change.
 fn at(server: &Server, epoch: u64, mod_revision: u64) -> v1::Resolution {
     v1::Resolution { epoch, mod_revision, ..server.tenant(0, 1) }
 }

@@ -19,7 +19,7 @@ async fn the_reset_logs_no_warning_and_ends_open_and_failed_transactions() -> Re
     let pool = fleet.pool(&tenant, Access::Write).await?;
     let all_returned = async || {
         let idle = async || Ok((pool.num_idle() == pool.size() as usize).then_some(()));
-        reeve_local::until("the reset", std::time::Duration::from_secs(60), idle).await
+        reeve_local::until("every session to be reset", std::time::Duration::from_secs(60), idle).await
     };
 
     for request in 0..200 {

@@ -43,7 +43,7 @@ async fn each_tenant_gets_its_own_session_with_ten_times_more_tenants_than_conne
     ensure!(resets > Some(0.0), "{resets:?}");
 
     crowd.fleet.close().await;
-    ensure!(server.open_sessions()? == 0, "something was left open");
+    ensure!(server.open_sessions()? == 0, "a session stayed open after the fleet closed");
     Ok(())
 }
 

@@ -49,7 +49,7 @@ async fn reads_lead_to(fleet: &Fleet, wanted: u16, primary: u16, what: &str) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result<()> {
+async fn reads_go_to_an_available_standby_and_writes_to_the_primary() -> Result<()> {
     let cluster = Cluster::new();
     let primary = Server::start(&cluster, CONNECTIONS_MAX).await?;
     let mut standby = primary.standby().await?;
@@ -64,16 +64,16 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
     ensure!(late == primary.port, "a read used a standby that does not have the tenant");
 
     standby.superuser().await?.execute("SELECT pg_wal_replay_resume()").await?;
-    reads_lead_to(&fleet, standby.port, primary.port, "reads at the standby").await?;
+    reads_lead_to(&fleet, standby.port, primary.port, "reads to move to the standby").await?;
     let change = "SELECT pg_current_xact_id()";
     pool(&fleet, Access::Write).await?.execute(change).await?;
     let refused = pool(&fleet, Access::Read).await?.execute(change).await;
     ensure!(refused.is_err(), "a standby accepted a write");
 
     standby.kill();
-    reads_lead_to(&fleet, primary.port, primary.port, "reads without the standby").await?;
+    reads_lead_to(&fleet, primary.port, primary.port, "reads to fall back to the primary").await?;
     standby.run_again().await?;
-    reads_lead_to(&fleet, standby.port, primary.port, "reads at the standby again").await?;
+    reads_lead_to(&fleet, standby.port, primary.port, "reads to return to the standby").await?;
 
     // The registry no longer lists a standby.
     feed.change(primary.tenant(0, 1), 10);
@@ -123,7 +123,7 @@ async fn cancelled_read_on_a_standby_leaks_nothing() -> Result<()> {
     let mut polls = 0;
     loop {
         let ended = has_ended(polls, tenant.clone(), ports).await;
-        if ended.with_context(|| format!("given up after {polls} polls"))? {
+        if ended.with_context(|| format!("the read was cancelled after {polls} polls"))? {
             break;
         }
         polls += 1;

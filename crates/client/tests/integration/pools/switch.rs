@@ -31,7 +31,7 @@ async fn port(executor: impl Executor<'_, Database = Postgres>) -> Result<u16> {
     Ok(port.try_into()?)
 }
 
-/// Closes the server to the tenant, as a move does with its source.
+/// Revokes the tenant's access and ends its sessions, as a move does on its source server.
 async fn close(server: &Server) -> Result<()> {
     let mut admin = server.superuser().await?;
     admin.execute("REVOKE CONNECT ON DATABASE d_0 FROM tenant_0").await?;
@@ -105,7 +105,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     let ports = waiting.await?;
     ensure!(ports == [target.port; 6], "{ports:?}");
 
-    // Move the tenant back. This time the client learns of the move only after the old server has closed to it.
+    // Move the tenant back. This time the client learns of the move only after the old server has revoked its access.
     close(&target).await?;
     let mut late = Box::pin(fleet.begin(&tenant));
     ensure!(timeout(A_WHILE, &mut late).await.is_err());

@@ -28,7 +28,7 @@ fn api(cluster: &Cluster, nodes: &[String]) -> Api {
 async fn dead_node_is_skipped() {
     let cluster = Cluster::new();
     let alive = cluster.node(1, whoami()).await;
-    // Several clients, because each prefers another node at first.
+    // Several clients, because each starts with a random node.
     for _ in 0..6 {
         let api = api(&cluster, &[dead().await, alive.addr(), dead().await]);
         for _ in 0..5 {
@@ -40,7 +40,7 @@ async fn dead_node_is_skipped() {
 }
 
 #[tokio::test]
-async fn a_frozen_node_is_asked_once_and_not_for_the_next_read() {
+async fn later_reads_avoid_a_node_that_timed_out() {
     let cluster = Cluster::new();
     let (alive, frozen) = (cluster.node(1, whoami()).await, cluster.node(2, frozen()).await);
     // Each client starts with a random node, so one eventually starts with the frozen node.
@@ -54,7 +54,7 @@ async fn a_frozen_node_is_asked_once_and_not_for_the_next_read() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_slower_than_the_first_timeout_is_waited_for_in_the_next_round() {
+async fn slow_node_gets_a_longer_timeout_in_the_next_round() {
     let cluster = Cluster::new();
     let slow: Handler = Arc::new(|path, message| {
         let answer = whoami()(path, message);
@@ -120,7 +120,7 @@ async fn write_is_retried_only_with_a_request_id() {
     let anonymous = v1::CreateTenantRequest { slug: "cho-ray".into(), ..Default::default() };
     let error = api.tenants().create_tenant(anonymous.clone()).await.unwrap_err();
     assert_eq!(error.code(), tonic::Code::Unavailable);
-    assert_eq!(received.lock().unwrap().len(), 1, "the write may have been applied");
+    assert_eq!(received.lock().unwrap().len(), 1, "a write without a request id must not be retried");
 
     received.lock().unwrap().clear();
     let named = v1::CreateTenantRequest { request_id: "r-1".into(), ..anonymous };
@@ -145,7 +145,7 @@ async fn unsent_write_is_sent_to_the_next_node() {
 }
 
 #[tokio::test]
-async fn the_callers_deadline_ends_the_search() {
+async fn retries_stop_at_the_callers_deadline() {
     let cluster = Cluster::new();
     let frozen = cluster.node(1, frozen()).await;
     let api = api(&cluster, &[dead().await, frozen.addr()]);
@@ -156,7 +156,7 @@ async fn the_callers_deadline_ends_the_search() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_final() {
+async fn permission_denied_is_not_retried() {
     let cluster = Cluster::new();
     let refusing = cluster.node(1, fails(|| Status::permission_denied("not you"))).await;
     let api = api(&cluster, &[refusing.addr()]);

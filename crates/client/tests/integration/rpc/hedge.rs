@@ -150,7 +150,7 @@ async fn first_node_may_still_win_a_hedged_call() {
         first.go_on.notify_one();
     });
     assert_eq!(found.unwrap().slug(), "cho-ray");
-    assert_eq!(hedges(&fleet), ["1", "0"], "the first has answered");
+    assert_eq!(hedges(&fleet), ["1", "0"], "the first node must win the hedged call");
     ended(&second).await;
 }
 

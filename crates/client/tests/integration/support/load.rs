@@ -140,7 +140,7 @@ impl CallerStats {
                     self.exhausted += 1;
                     return Ok(());
                 }
-                Err(error) => return Err(error).context("a pool"),
+                Err(error) => return Err(error).context("could not get a pool"),
             };
             let row = sqlx::query("SELECT current_database()::text, current_user::text").fetch_one(&pool);
             let row = match row.await {

@@ -1,4 +1,4 @@
-//! Checks the public API: it matches the listing, confines tonic to `grpc`, and its types can be extended.
+//! Checks that the public API matches the listing, exposes tonic only in `grpc`, and has extensible types.
 
 mod walk;
 
@@ -104,8 +104,9 @@ fn public_api_matches_the_listing() {
     assert!(
         gone.is_empty() && new.is_empty(),
         "the public API has changed.\ngone: {gone:#?}\nnew: {new:#?}\n\
-         What is gone, or is another one now, breaks callers: that needs the next minor version before 1.0, and the next \
-         major one after it.\nTo accept it: UPDATE=1 scripts/cargo.sh test -p reeve-client --test integration surface"
+         Removing or changing an item breaks callers. That needs a new minor version before 1.0, and a new \
+         major version after it.\nTo accept the change, run: \
+         UPDATE=1 scripts/cargo.sh test -p reeve-client --test integration surface"
     );
 }
 
@@ -119,7 +120,7 @@ fn code_that_uses_the_old_type_names_still_works() {
     };
 
     let Error::Retry(rpc_error) = Error::from(tonic::Status::unavailable("no leader")) else {
-        panic!("UNAVAILABLE is not retried");
+        panic!("UNAVAILABLE must map to Error::Retry");
     };
     assert_eq!(Said::message(&rpc_error), "no leader");
 

@@ -54,7 +54,7 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     let mut leader = links(LEADER).client(1, &address, ChannelKind::Append);
     let mut removed = links(REMOVED).client(1, &address, ChannelKind::Beat);
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
-    assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, "this node was removed"));
+    assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, "the calling node was removed"));
 
     // A fake leader removes the node from a group of three in two steps, and commits only the first.
     let last = node.raft().metrics().borrow_watched().last_applied.unwrap();

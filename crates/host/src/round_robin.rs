@@ -44,7 +44,7 @@ mod tests {
         }
         let expected: Vec<TenantId> = [1, 2, 3, 4, 5, 1, 2, 3, 4, 5].map(id).into();
         assert_eq!(seen, expected);
-        assert!(around.next(&ids(&[2, 9]), 0).is_empty(), "picks none, and keeps the position");
+        assert!(around.next(&ids(&[2, 9]), 0).is_empty(), "asking for no tenants returns none");
         assert_eq!(around.next(&ids(&[2, 9]), 1), [id(9)]);
         assert_eq!(around.next(&ids(&[2]), 5), [id(2)]);
         assert!(around.next(&ids(&[]), 5).is_empty());

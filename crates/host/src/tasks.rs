@@ -26,7 +26,7 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// Starts a task that must run until the shutdown. It has died if it returns or panics.
+    /// Starts a task that must run until the shutdown. If it returns or panics, it is reported as dead.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_on(name, task, &Handle::current());
     }

@@ -149,7 +149,7 @@ impl Agent {
         self.process.stop().await
     }
 
-    /// Asks it to stop, and neither waits for that nor kills it.
+    /// Asks the agent to stop. Does not wait for it to exit, and does not kill it.
     pub fn begin_stop(&self) {
         self.process.begin_stop();
     }

@@ -24,7 +24,7 @@ pub struct Clinic {
 }
 
 impl Clinic {
-    /// Enrolls it as a service, starts its program with these additional settings, and waits until it listens.
+    /// Enrolls the clinic as a service, starts `program` with these additional settings, and waits until it listens.
     pub async fn start(fleet: &Fleet, program: &Path, settings: &[(&str, &str)]) -> Result<Clinic> {
         ensure!(
             program.is_file(),

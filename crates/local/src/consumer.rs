@@ -143,7 +143,7 @@ impl Replica {
         let applied = match id > self.last_id {
             true if event["op"] == "m" => self.follow(&event),
             true => self.change(&event),
-            false => Err(anyhow::anyhow!("it came after {}", self.last_id)),
+            false => Err(anyhow::anyhow!("the event is out of order: it came after {}", self.last_id)),
         };
         if let Err(error) = applied {
             self.errors.push(format!("{error}: {event}"));
@@ -176,7 +176,9 @@ impl Replica {
                 self.outdated.clear();
             }
             "table_snapshot_begin" => drop(self.outdated.insert(name(&event["table"]))),
-            "table_snapshot_end" => ensure!(self.outdated.remove(&name(&event["table"])), "it has not begun"),
+            "table_snapshot_end" => {
+                ensure!(self.outdated.remove(&name(&event["table"])), "no snapshot of this table began")
+            }
             "end" => {}
             "snapshot_end" => self.is_complete = true,
             "table" | "schema_change" => {
@@ -194,7 +196,7 @@ impl Replica {
                 }
                 self.tables.insert(name(new), rows);
             }
-            _ => bail!("it is of an unknown kind"),
+            _ => bail!("the event is of an unknown kind"),
         }
         Ok(())
     }
@@ -203,16 +205,16 @@ impl Replica {
         let op = text(&event["op"]);
         ensure!(
             self.is_complete == (op != "r") || self.outdated.contains(&name(&event["source"])),
-            "it is on the wrong side of a snapshot's end"
+            "a snapshot row came after the snapshot's end, or a change came before it"
         );
         let table = self.tables.get_mut(&name(&event["source"]));
-        let table = table.context("its table was not announced")?;
+        let table = table.context("the event's table was not announced")?;
         let (key, has_key) = (event["key"].to_string(), !event["key"].is_null());
         let mut after = event["after"].clone();
         for column in event["unchanged"].as_array().into_iter().flatten().map(text) {
             let from = event.get("old_key").map_or(key.clone(), Value::to_string);
             let old = table.get(&from).and_then(|rows| rows.first());
-            after[column] = old.context("its unchanged values are unknown")?[column].clone();
+            after[column] = old.context("the row's unchanged values are unknown")?[column].clone();
         }
         if op == "t" {
             table.clear();
@@ -221,10 +223,10 @@ impl Replica {
         let rows = table.entry(key).or_default();
         if op == "u" || op == "d" {
             let found = rows.iter().position(|row| has_key || *row == event["before"]);
-            rows.swap_remove(found.context("its row does not exist")?);
+            rows.swap_remove(found.context("the event's row does not exist")?);
         }
         if op != "d" {
-            ensure!(!has_key || rows.is_empty(), "its row exists already");
+            ensure!(!has_key || rows.is_empty(), "the event's row exists already");
             rows.push(after);
         }
         Ok(())

@@ -42,7 +42,7 @@ impl BodyReader {
         Ok(BodyReader { body, limits, deadline: Instant::now() + limits.timeout, received: Vec::new() })
     }
 
-    /// Reads the body. Returns true if it ends, or false as soon as more than `bytes` have arrived.
+    /// Reads the body. Returns true if it ends within `bytes`, or false as soon as more have arrived.
     pub(crate) async fn ends_within(&mut self, bytes: usize) -> Result<bool, ApiError> {
         while self.received.len() <= bytes {
             let next = timeout_at(self.deadline, self.body.frame()).await;
@@ -58,7 +58,7 @@ impl BodyReader {
         Ok(false)
     }
 
-    /// Reads the rest, and returns all of it.
+    /// Reads the rest of the body, and returns the whole body.
     pub(crate) async fn finish(mut self) -> Result<Vec<u8>, ApiError> {
         self.ends_within(usize::MAX).await?;
         Ok(self.received)

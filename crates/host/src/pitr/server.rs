@@ -199,7 +199,7 @@ async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> 
         execute(&mut session, format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;
         // The drop fails if another tenant granted the role a privilege. The isolation check then reports the role.
         if !is_kept && let Err(error) = execute(&mut session, format!("DROP ROLE {role}")).await {
-            warn!(%error, role = name, "a role of a former tenant stays, without its login");
+            warn!(%error, role = name, "cannot drop a former tenant's role; its login is disabled");
             execute(&mut session, format!("COMMENT ON ROLE {role} IS NULL")).await?;
         }
     }

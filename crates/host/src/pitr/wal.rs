@@ -24,7 +24,7 @@ const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
 const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
     FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
 
-/// Writes the files that turn archiving on. This also repairs one that is lost or damaged.
+/// Writes the files that turn archiving on. This also repairs such a file if it is lost or damaged.
 pub(super) fn start_archiving(host: &Host, repository: &str) -> io::Result<()> {
     let mut wrong = switches(host).into_iter().filter(|path| !names(path, repository));
     wrong.try_for_each(|path| host.installation().write_owned(&path, repository.as_bytes()))

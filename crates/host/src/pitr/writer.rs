@@ -32,7 +32,8 @@ const MARK_EVERY: Duration = Duration::from_secs(50);
 /// The interval in an idle group. It is longer because each mark uses a segment, which standbys receive in full.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
-/// How long a change of repository waits for the last WAL to reach the old one. The rest goes to the new one.
+/// How long a change of repository waits for the last WAL to reach the old repository. WAL that is not archived by
+/// then goes to the new repository.
 const FINISH_WAIT: Duration = Duration::from_secs(60);
 /// The same wait if both repositories are in one store. It is longer, because an outage may have left a backlog.
 const BACKLOG_WAIT: Duration = Duration::from_secs(900);
@@ -110,8 +111,8 @@ impl Writer {
     /// Archives the last commits before the group changes its repository,
     /// and returns the old repository's final report.
     pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
-        // A new repository in the same store means a new WAL key. The key takes effect only once its key ring has been
-        // written to the store. So an outage of the store may have just ended, and left a backlog.
+        // A new repository in the same store means a new WAL key, which takes effect only once its key ring has been
+        // written to the store. An outage of the store delays that, so one may have just ended and left a backlog.
         let wait = match next.is_some_and(|next| next.store == self.repository.store) {
             true => BACKLOG_WAIT,
             false if self.error.is_none() => FINISH_WAIT,

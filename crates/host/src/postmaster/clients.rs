@@ -12,7 +12,7 @@ use super::process_title::ProcessTitle;
 
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
-/// How long to wait for signalled sessions to exit. A session that is still there runs no further statement.
+/// How long to wait for signalled sessions to exit. Even a session that has not exited runs no further statement.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(50);

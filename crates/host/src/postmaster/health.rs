@@ -56,7 +56,7 @@ impl Postmaster {
         self.written_folders().iter().try_for_each(|folder| check_space(folder))
     }
 
-    /// Flushes a file to each disk, and logs in. A server without a free connection passes.
+    /// Flushes a file to each disk, and logs in. A server that is out of connection slots passes the check.
     pub(crate) async fn check_disk_and_login(&self, server: &Server) -> Result<(), Fault> {
         let folders = self.written_folders();
         let check = async {
@@ -81,7 +81,7 @@ async fn log_in(server: &Server) -> Result<Result<(), Fault>, Error> {
     session.close().await?;
     Ok(match found {
         (Some(path), _) => Err(Fault::Broken(format!(
-            "{path} is missing from its data directory; once it is a standby, `reeve group reinit` repairs it"
+            "{path} is missing from its data directory; run `reeve group reinit` once this member is a standby"
         ))),
         (None, true) => Err(Fault::Broken(
             "default_transaction_read_only is on; run ALTER SYSTEM RESET for it".to_owned(),

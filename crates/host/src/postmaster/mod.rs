@@ -169,7 +169,7 @@ impl Postmaster {
         };
         let pid = pid.as_raw_nonzero();
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        // Read twice: a process that exits during a read can hide another one, but hardly in both reads.
+        // Read twice: a process that exits during a read can hide another one, which is unlikely to happen twice.
         let begun = list()? + &list()?;
         Ok(begun.split_whitespace().filter_map(|pid| pid.parse().ok()).collect())
     }

@@ -8,7 +8,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Asks for a fast shutdown and waits for its end, however long the checkpoint takes. Returns whether it was running.
+/// Requests a fast shutdown and waits for it, however long the checkpoint takes. Returns whether PostgreSQL was
+/// running.
 pub fn stop_orphan(data_dir: &Path) -> io::Result<bool> {
     let Some(pid) = postmaster(data_dir) else {
         return Ok(false);

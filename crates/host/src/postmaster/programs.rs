@@ -34,7 +34,7 @@ pub(crate) struct Programs {
     first: (u64, u64),
     last: Files,
     unchanged_since: Instant,
-    /// Whether the last files can run the data directory, once that was checked.
+    /// Whether the files in `last` match the data directory's major version. `None` until that has been checked.
     are_usable: Option<bool>,
 }
 
@@ -85,7 +85,8 @@ impl Postmaster {
     }
 }
 
-/// Detects an update even from before the agent started. It needs the postmaster's user, or `CAP_SYS_PTRACE`.
+/// Also detects an update that was installed before the agent started. The agent must run as the postmaster's user, or
+/// have `CAP_SYS_PTRACE`.
 fn runs_deleted_file(pid: i32) -> bool {
     fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

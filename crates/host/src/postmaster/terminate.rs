@@ -19,8 +19,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const DESCRIPTORS_MAX: i32 = 64;
 
 impl Postmaster {
-    /// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that
-    /// does not read ignores the signal and keeps its locks.
+    /// Sends SIGTERM, and shuts the socket down a moment later. The signal alone is not enough: a backend that is
+    /// blocked sending an error to its client ignores the signal and keeps its locks.
     pub(crate) fn terminate(&self, pid: i32) -> io::Result<()> {
         let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
         pidfd_send_signal(&process, Signal::TERM)?;

@@ -12,8 +12,8 @@ use super::member::Member;
 use crate::postmaster::health::Fault;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// How often a check includes a login. This is rare because PostgreSQL logs each one. After a
-/// failure, every check does.
+/// How often a check includes a login. Logins are kept rare because PostgreSQL logs each one. After a failure, every
+/// check includes one.
 const LOGIN_PERIOD: Duration = Duration::from_secs(5);
 /// How long PostgreSQL may be unresponsive. It covers two login timeouts; a merely slow server answers one of the two.
 const SILENT_MAX: Duration = Duration::from_secs(20);

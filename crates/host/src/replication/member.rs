@@ -32,7 +32,7 @@ use crate::mode::Mode;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A standby's `synchronous_standby_names`, with a name that no member can have. Commits wait for standbys only once
-/// the checkpointer has seen a non-empty value. With this one, they wait from the first moment after a promotion.
+/// the checkpointer has seen a non-empty value. Setting one in advance makes them wait from the moment of a promotion.
 const NO_STANDBY: &str = "ANY 1 (\"no standby\")";
 
 pub(super) struct Member {
@@ -47,7 +47,7 @@ pub(super) struct Member {
     pub status: watch::Sender<Status>,
     /// Notified when a change should be reported to the registry at once.
     pub report_changed: Notify,
-    /// Runs what renews the lease, so that the agent's other work cannot delay it.
+    /// Runs the tasks that renew the lease, so that the agent's other work cannot delay them.
     pub lease_thread: Handle,
     pub memory: Mutex<Memory>,
 }
@@ -58,15 +58,15 @@ pub(super) struct Memory {
     report: ReplicationReport,
     /// The current error of each failing activity.
     errors: BTreeMap<&'static str, String>,
-    /// Why it is unhealthy, by the check that found it.
+    /// Why the member is unhealthy, keyed by the check that found the fault.
     pub faults: BTreeMap<&'static str, String>,
-    /// `ALTER SYSTEM` has overridden a setting that durability depends on, and that may still be in force.
+    /// `ALTER SYSTEM` has overridden a setting that durability depends on, and the override may still be in force.
     pub has_overrides: bool,
     /// A standby's last received LSN and PostgreSQL's start count, and when this agent first saw that pair.
     pub received: Option<((Option<u64>, u32), Instant)>,
-    /// Its last clone failed on a damaged page of the primary.
+    /// The member's last clone failed on a damaged page of the primary.
     pub is_source_damaged: bool,
-    /// When it last stopped being the primary.
+    /// When the member last stopped being the primary.
     pub demoted_at: Option<Instant>,
     /// The WAL senders that a shutdown waits for. Empty: all of them.
     pub awaited_senders: Vec<i32>,
@@ -221,7 +221,7 @@ impl Member {
         })
     }
 
-    /// Whether PostgreSQL runs as a primary, if it runs.
+    /// Whether PostgreSQL is a primary, assuming that it is running.
     pub(super) fn may_be_primary(&self) -> bool {
         self.store.get().stage != Stage::Passive
     }

@@ -91,7 +91,7 @@ impl Status {
         Status { role, epoch, is_open: role == Role::Primary, ..Status::default() }
     }
 
-    /// Whether it is the primary, admits tenants, and has a lease if it needs one.
+    /// Whether this member is the primary, admits tenants, and has a lease if it needs one.
     pub fn is_open_primary(&self) -> bool {
         self.role == Role::Primary && self.is_open && self.has_lease()
     }

@@ -90,7 +90,7 @@ impl Member {
             return Err(overridden(&left));
         }
         if self.may_be_primary() {
-            // Commits wait, and full pages are written, only once the checkpointer has reloaded.
+            // Commits wait for standbys, and full pages are written, only once the checkpointer has reloaded.
             checkpoint(&mut session).await?;
         }
         self.memory.lock().has_overrides = false;
@@ -102,7 +102,7 @@ impl Member {
 fn overridden(found: &[(&str, &str)]) -> Error {
     let names: Vec<&str> = found.iter().map(|(name, _)| *name).collect();
     let why = format!(
-        "ALTER SYSTEM overrides {}, so commits may not be durable until the agent has reset that",
+        "ALTER SYSTEM overrides {}, so commits may not be durable until the agent resets the override",
         names.join(", ")
     );
     Error::retry("QUORUM", why)

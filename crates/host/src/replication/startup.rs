@@ -21,7 +21,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const TRIES_AT_JOIN: usize = 5;
 
-/// Call before an agent's first join. From then on it starts no PostgreSQL until it knows its group.
+/// Call before an agent's first join. From then on the agent does not start PostgreSQL until it knows its group.
 pub async fn expect_group(agent_dir: &Path) -> anyhow::Result<()> {
     let store = Store::open(agent_dir)?;
     let saved = store.update(|saved| saved.is_undecided = true).await;

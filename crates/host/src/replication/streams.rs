@@ -69,8 +69,9 @@ struct Record {
 impl Record {
     /// Whether the record is still valid.
     ///
-    /// A forced failover invalidates it, since sinks may have changes that this member lacks. So does more than one new
-    /// timeline: the extra one comes from a recovery, or from a promotion by an agent too old to delete the record.
+    /// A forced failover invalidates it, since sinks may have changes that this member lacks. It is also invalid if
+    /// more than one timeline has begun since it was written: the extra timeline comes from a recovery, or from a
+    /// promotion by an agent too old to delete the record.
     fn holds(&self, forced_epoch: u64, timeline: i64) -> bool {
         self.epoch >= forced_epoch && (self.timeline..=self.timeline + 1).contains(&timeline)
     }
@@ -86,7 +87,7 @@ impl Drop for Draining<'_> {
 }
 
 impl Member {
-    /// Applies each registry answer's flag for whether the group has streams.
+    /// Follows the registry's answers, and updates the settings when the group gains or loses change streams.
     pub(super) async fn follow_wal_level(self: Arc<Member>) {
         let mut answers = self.answers.subscribe();
         loop {
@@ -180,7 +181,7 @@ impl Member {
                 break;
             }
             if let Err(error) = self.create_slot(&mut session, slot, *oid).await {
-                warn!(slot, %error, "a change stream's slot was not created, so it will have a gap");
+                warn!(slot, %error, "a change stream's slot was not created, so the stream will have a gap");
             }
         }
         // Cancel unfinished slot creations: a slot that is completed after tenants have written

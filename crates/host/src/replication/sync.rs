@@ -25,7 +25,7 @@ const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(900);
 /// The longest call timeout. An answer that is too late to renew the lease still brings the topology.
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 12;
-/// While reports are urgent, their interval grows by this for each unanswered call. So a slow registry gets fewer.
+/// While reports are urgent, each unanswered call adds this to their interval, so a slow registry gets fewer reports.
 const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);

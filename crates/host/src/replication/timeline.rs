@@ -15,7 +15,7 @@ pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct History(Vec<(u32, u64)>);
 
-/// Where two histories part.
+/// The point at which two histories diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fork {
     /// The last timeline that they share.

@@ -15,7 +15,7 @@ const POLL: Duration = Duration::from_millis(20);
 const START_MAX: Duration = Duration::from_secs(60);
 
 impl Supervisor {
-    /// Restarts the primary while `has_lease` returns true.
+    /// Restarts the primary, and gives up as soon as `has_lease` returns false.
     /// After an error the caller must kill any remaining processes.
     pub(crate) async fn restart_as_primary(&self, has_lease: impl Fn() -> bool) -> Result<(), Error> {
         let failed = |why: &str| Error::retry("START", format!("PostgreSQL did not restart: {why}"));

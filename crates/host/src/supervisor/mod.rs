@@ -30,7 +30,7 @@ pub struct Supervisor {
     config_files: Arc<ConfigFiles>,
     postmaster: Arc<Postmaster>,
     server: Server,
-    /// Starting and stopping, one at a time.
+    /// Serializes starts and stops of the postmaster.
     pub(crate) lifecycle_lock: tokio::sync::Mutex<()>,
 }
 

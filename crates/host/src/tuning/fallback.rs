@@ -41,7 +41,7 @@ impl Attempt {
         if mentions(&UNRELATED) {
             return Some(self);
         }
-        // A hint names the usual causes, and not the actual one.
+        // Skip hints, because they name the usual causes rather than the actual one.
         let errors = output.lines().filter(|line| !line.contains("HINT:"));
         let words =
             errors.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c)));
@@ -55,7 +55,7 @@ impl Attempt {
             &changed & &named,
             &changed & restart_only,
             only_if(message.is_some(), changed.clone()),
-            // The last good values fail too: PostgreSQL was upgraded, or the machine has shrunk.
+            // The last good values fail too: PostgreSQL was upgraded, or the machine now has fewer resources.
             &set & &named,
             only_if(mentions(&SHORTAGES), &set & restart_only),
         ];

@@ -1,7 +1,7 @@
-//! Decides whether PostgreSQL runs with `wal_level = logical`, and keeps it able to start after that is lowered.
+//! Decides whether PostgreSQL runs with `wal_level = logical`, and lets it still start after the level is lowered.
 //!
-//! An instance that this release creates always uses it. An instance from an earlier release uses it while its group
-//! has change streams, or once an operator has set it.
+//! An instance that this release creates always uses `logical`. An instance from an earlier release uses it while its
+//! group has change streams, or once an operator has set it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -42,8 +42,7 @@ impl LogicalWal {
 }
 
 impl Tuning {
-    /// Whether the group has accepted streams, as the registry last reported. The value
-    /// survives a restart of the agent.
+    /// Whether the group has change streams, as the registry last reported. The value survives a restart of the agent.
     pub fn has_streams(&self) -> bool {
         self.logical.has_streams.load(Ordering::SeqCst)
     }

@@ -1,4 +1,4 @@
-//! A proxy's listening socket, which can be closed for as long as the proxy's target does not listen.
+//! A proxy's listening socket. It can follow the proxy's target, and refuse connections while the target is down.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

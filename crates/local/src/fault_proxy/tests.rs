@@ -151,7 +151,7 @@ async fn following_proxy_refuses_connections_while_its_target_is_down_unless_fro
     let ports = crate::free_ports(2).unwrap();
     let hop = FaultProxy::open_while_target_listens("client->pg", ports[0], ports[1]).unwrap();
     let expect = async |is_accepted: bool| {
-        let settled = crate::until("the listener to follow", Duration::from_secs(10), async || {
+        let settled = crate::until("the proxy to follow its target", Duration::from_secs(10), async || {
             Ok(match TcpStream::connect(hop.address()).await {
                 Ok(_) => is_accepted.then_some(()),
                 Err(error) => {

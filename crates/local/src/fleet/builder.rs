@@ -98,7 +98,7 @@ impl Builder {
         self
     }
 
-    /// Only these of the regions get an agent with a PostgreSQL. The others are for external groups.
+    /// Limits the groups that Reeve manages to these regions. The other regions are for external groups.
     pub fn own_groups<'a>(mut self, regions: impl IntoIterator<Item = &'a str>) -> Builder {
         self.own_groups = Some(regions.into_iter().map(str::to_owned).collect());
         self

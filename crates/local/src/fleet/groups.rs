@@ -70,7 +70,7 @@ impl Fleet {
     /// Waits until every standby of a group streams, and the primary has confirmed a quorum that includes all standbys
     /// in the primary's region. Returns the primary.
     pub async fn wait_replicated(&self, group: &str) -> Result<&Agent> {
-        until(&format!("all standbys of {group}"), TIMEOUT, async || {
+        until(&format!("all standbys of {group} to stream"), TIMEOUT, async || {
             let status = self.replication(group).await?;
             let primary = self.agent(primary_of(&status)?)?;
             for member in status.members.iter().filter(|member| member.name != primary.name()) {

@@ -134,7 +134,7 @@ impl Fleet {
         IdentityFiles::admin(&self.dir)
     }
 
-    /// Waits until a majority of the running nodes agrees on a running leader, and returns it.
+    /// Waits until the leader of the highest term that any running node reports is itself running, and returns it.
     pub async fn leader(&self) -> Result<&Node> {
         match until("a leader", LEADER_TIMEOUT, async || self.leader_now().await).await {
             Ok(id) => self.node(id),
@@ -173,7 +173,7 @@ impl Fleet {
         Ok(leader)
     }
 
-    /// A join token; scopes are ids or slugs of tenants.
+    /// Creates a join token. `scope` lists the ids or slugs of the tenants that it is limited to.
     pub async fn token(&self, role: Role, name: &str, region: &str, scope: &[&str]) -> Result<JoinToken> {
         self.create_token(CreateJoinTokenRequest {
             role: role.into(),

@@ -34,7 +34,7 @@ impl Field {
         Field { is_hidden: true, ..Field::text(name, String::new(), value) }
     }
 
-    /// `choices` are values with their labels. Without any, it is a text field.
+    /// `choices` are values with their labels. If there are none, the field is rendered as a text field.
     pub fn select(
         name: &'static str,
         label: String,

@@ -3,7 +3,8 @@
 use axum::response::Response;
 use http::{HeaderName, HeaderValue, header};
 
-/// Only this site's own script, style sheet and images: nothing inline, no frames, and forms only to this site.
+/// Allows only this site's own script, style sheet and images. Forbids inline code, framing, and sending forms to other
+/// sites.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 

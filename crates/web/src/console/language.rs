@@ -64,7 +64,7 @@ impl Language {
         .to_owned()
     }
 
-    /// Translates a text, and puts the values in the places of its `{}`, in order.
+    /// Translates a text, and replaces its `{}` placeholders with the values, in order.
     pub fn fill(self, english: &str, values: &[&str]) -> String {
         let pattern = self.t(english);
         let values = values.iter().copied().chain(std::iter::repeat(""));

@@ -31,7 +31,7 @@ impl SentForms {
         sent.truncate(REMEMBERED_MAX);
     }
 
-    /// The page that this form led to.
+    /// The page that this form redirected to.
     pub(super) fn next(&self, key: Key) -> Option<String> {
         let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = sent.iter().find(|(known, _)| *known == key);

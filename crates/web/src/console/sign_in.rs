@@ -40,7 +40,7 @@ fn explain(language: Language, notice: Notice) -> Markup {
         Notice::SsoFailed => language.t("Single sign-on did not succeed, or none of your groups has a role."),
         Notice::SsoUnavailable => language.t("The identity provider cannot be used."),
         Notice::RateLimited => language.t("There were too many attempts. Try again in a minute."),
-        Notice::Unavailable => language.t("The registry has no quorum, which a sign-in needs."),
+        Notice::Unavailable => language.t("You cannot sign in while the registry has no quorum."),
     };
     markup::notice(Tone::Warning, text(explanation))
 }

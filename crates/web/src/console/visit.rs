@@ -63,7 +63,7 @@ pub struct Visit {
     pub principal: v1::Principal,
     actions: Vec<String>,
     people: People,
-    /// `None` if the role may not read it.
+    /// `None` if the person's role may not read the cluster's status.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
     /// Other people's requests that this person could decide.
@@ -78,8 +78,8 @@ impl Deref for Visit {
     }
 }
 
-/// The read level of every page: this node's local state. Pages therefore work without a quorum, and show a notice
-/// then.
+/// The read level of every page: this node's local state. Pages therefore also work without a quorum, in which case
+/// they show a notice.
 pub fn local() -> Option<v1::ReadLevel> {
     Some(v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) })
 }
@@ -152,7 +152,7 @@ impl Visit {
         Ok(listed.get_ref().approvals.iter().filter(waits).count())
     }
 
-    /// Like [`change`], with the form's reason, for a request that has no field for one.
+    /// Like [`change`], but also attaches the form's audit reason. Use it for a request that has no `reason` field.
     pub fn change_with_reason<T>(&self, message: T) -> Request<T> {
         reeve_proto::audit_reason::with(change(message), self.field("reason"))
     }
@@ -167,7 +167,7 @@ impl Visit {
         self.actions.iter().any(|allowed| allowed == action.as_str())
     }
 
-    /// Whether the person is not limited to some tenants.
+    /// Whether the person has access to all tenants, rather than only to some.
     pub fn sees_fleet(&self) -> bool {
         self.principal.tenant_ids.is_empty()
     }

@@ -147,7 +147,7 @@ impl Transcoder {
         Ok(response)
     }
 
-    /// Receives the body. A large one is read only for a valid token, and only a few at once.
+    /// Receives the body. A large body is read only if the token is valid, and only a few are read at a time.
     async fn receive(
         &self,
         route: &Route,
@@ -199,7 +199,7 @@ fn check_content_type(headers: &HeaderMap, body: &[u8]) -> Result<(), ApiError> 
     Err(ApiError::with_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, status))
 }
 
-/// Looks up the slug in the path of a call that takes only a tenant's id.
+/// If the call takes only a tenant's id and the path has a slug, replaces the slug with the id.
 async fn replace_slug(
     route: &Route,
     message: &mut DynamicMessage,

@@ -52,7 +52,7 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
-/// The one field that REST omits. With it, a request for a revision that never arrives would wait, and then look like a
+/// The one field that REST omits. A request that named a revision that never arrives would hang, and then look like a
 /// failure of the node. A caller that must see its own changes can use a linearizable read instead.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 

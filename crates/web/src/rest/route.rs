@@ -41,7 +41,7 @@ pub(super) struct Parameter {
     /// The message fields that lead from the request to `field`.
     pub parents: Vec<FieldDescriptor>,
     pub field: FieldDescriptor,
-    /// Whether the body must have it.
+    /// Whether the request's body must include this parameter.
     pub is_required: bool,
 }
 
@@ -288,9 +288,12 @@ mod tests {
             let route = Route::parse(*rpc, row).unwrap_or_else(|why| panic!("{row}: {why}"));
             assert!(route.path.starts_with("/v1/"), "{row}");
             let (found, _) = find(&route.method, &route.path).unwrap();
-            assert_eq!((found.rpc, &found.path), (*rpc, &route.path), "{row} is hidden");
+            assert_eq!((found.rpc, &found.path), (*rpc, &route.path), "{row} is shadowed by another route");
             let is_change = route.call.input().get_field_by_name("request_id").is_some();
-            assert!(!is_change || route.method != Method::GET, "{row} changes something");
+            assert!(
+                !is_change || route.method != Method::GET,
+                "{row} changes something, so it must not use GET"
+            );
         }
     }
 

@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 800;
 pub struct Destination(Option<String>);
 
 impl Destination {
-    /// Gives the default for anything that could lead to another site, or into another sign-in.
+    /// Returns the default for any text that could redirect to another site, or start another sign-in.
     pub fn parse(text: &str) -> Destination {
         let path = text.split('?').next().unwrap_or_default();
         let first = path.strip_prefix('/').and_then(|rest| rest.split('/').next());

@@ -6,7 +6,7 @@
 //! POST /session/sign-out     ─► /sign-in
 //! POST /session/back-channel-logout, from the identity provider
 //! ```
-//! The registry verifies every secret. The console draws the page at [`SIGN_IN_PAGE`], where each failure leads.
+//! The registry verifies every secret. Each failure redirects to [`SIGN_IN_PAGE`], which the console renders.
 
 mod cookie;
 mod cross_site;
@@ -183,7 +183,7 @@ pub enum Notice {
     SsoUnavailable,
     /// Too many attempts came from this address.
     RateLimited,
-    /// The registry has no quorum, which a sign-in needs.
+    /// The registry has no quorum, so it cannot sign anyone in.
     Unavailable,
 }
 

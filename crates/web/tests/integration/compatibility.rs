@@ -9,7 +9,7 @@ const PROSE: [&str; 5] = ["description", "summary", "example", "tags", "info"];
 /// Keys that narrow what a request may have.
 const CONSTRAINTS: [&str; 6] = ["required", "pattern", "minimum", "maximum", "maxLength", "maxItems"];
 
-/// Whatever `new` has removed or changed, and each constraint that it adds to something that exists.
+/// Lists everything that `new` removes or changes, and each constraint that it adds to an existing part of the API.
 pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
     let (old, new) = (facts(old), facts(new));
     let removed = old.difference(&new).map(|fact| format!("removed: {}", fact.join(" ")));

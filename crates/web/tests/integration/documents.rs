@@ -7,14 +7,14 @@ use tokio::process::Command;
 
 use crate::{compatibility, fixture};
 
-/// Words that no name may have, because the protos once used them with meanings of their own.
+/// Words that are banned in names, because the protos once used them with nonstandard meanings.
 const BANNED_IN_NAMES: &str = "beside door doors ends heard hears judge keeper mend nameless nobody owed patience pilot room \
     said seal sealed silent took told tried trouble turn turned unsaid untold vitals wall walls whole wish witness word";
-/// Those among them that have no ordinary use in a description.
+/// The banned words that have no ordinary use in a description either.
 const BANNED_IN_TEXT: &str = "door doors heard nameless nobody owed patience told unsaid untold vitals walls";
 
 #[test]
-fn the_checked_in_openapi_document_is_current_and_nothing_in_it_breaks() -> Result<()> {
+fn the_checked_in_openapi_document_is_current_and_backward_compatible() -> Result<()> {
     let current = openapi();
     reeve_local::docs::check("reference/openapi.json", |checked_in| {
         let broken = compatibility::breaking_changes(&serde_json::from_str(checked_in)?, &current);

@@ -53,7 +53,7 @@ async fn oversized_requests_are_refused(admin: &Rest) -> Result<()> {
     let padded = admin.request("GET /v1/me", &Value::Null).header("x-padding", "x".repeat(40_000));
     assert_eq!(send(padded).await?.status, 431);
 
-    // The refusal does not wait for the body.
+    // The server refuses the request without waiting for its body.
     let mut stream = TcpStream::connect(admin.url.trim_start_matches("http://")).await?;
     let head = "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer a\r\nContent-Length: 1000000000\r\n\r\n";
     stream.write_all(head.as_bytes()).await?;

@@ -217,7 +217,7 @@ async fn restores_moves_and_deletes(admin: &Person<'_>) -> Result<()> {
     app.expect("alert test", 0, &[])?;
     admin.sees("/", 200, &["Tenants: 2", "Severity", "No backup is overdue"]).await?;
     admin.changes("/tenants/cho-ray/back-up", &[], "", &["reeve backup create cho-ray"]).await?;
-    let page = admin.sees("/tenants/cho-ray", 200, &["manual read back"]).await?;
+    let page = admin.sees("/tenants/cho-ray", 200, &["manual verified"]).await?;
     let backup = find(&page, "restore\\?backup=(\\w+)")?;
     app.sql("cho-ray", "INSERT INTO patient (name) VALUES ('later')").await?;
     let restore =

@@ -164,8 +164,8 @@ impl Member {
 }
 
 impl Successors {
-    /// Chooses the target if there is one, or else the connected quorum members.
-    /// With no quorum, all connected standbys.
+    /// Chooses the target if there is one, or else the connected quorum members. If the quorum is empty, chooses all
+    /// connected standbys.
     fn choose(target: &str, quorum: &[String], connected: &[Sender]) -> Successors {
         let names: Vec<String> = match (target, quorum) {
             ("", []) => connected.iter().map(|(name, ..)| name.clone()).collect(),

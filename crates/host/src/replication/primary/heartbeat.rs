@@ -128,7 +128,7 @@ impl Heartbeat {
                 };
                 // Poll at once when the quorum changes.
                 if let Ok(Err(_)) = timeout_at(next.min(began + period), self.applied.changed()).await {
-                    return Err(Error::retry("STOP", "it is no longer the primary"));
+                    return Err(Error::retry("STOP", "this member is no longer the primary"));
                 }
                 if began.elapsed() >= period {
                     break;

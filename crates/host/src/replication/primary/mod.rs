@@ -37,7 +37,7 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the checkpoint after a promotion waits for tenants to be admitted first. It would delay their admission.
+/// How long the checkpoint after a promotion waits for tenants to be admitted. Run earlier, it would delay them.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -100,12 +100,12 @@ impl Member {
         slots::maintain(&mut session, &topology.peer_names()).await?;
         let promoted = move |saved: &mut Saved| {
             (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
-            // Its history is the group's from now on.
+            // This member's history is the group's from now on.
             saved.data = Data::Intact;
         };
         self.store.update(promoted).await?;
         self.set_role(MemberRole::Primary);
-        // With `true` it would poll in steps of 100 ms.
+        // With `wait = true`, `pg_promote` would poll in steps of 100 ms.
         sqlx::query("SELECT pg_promote(false)").execute(&mut session).await?;
         while ask(&mut session, "SELECT pg_is_in_recovery()").await? {
             sleep(FAST_POLL).await;
@@ -117,7 +117,7 @@ impl Member {
         Ok(())
     }
 
-    /// Runs the primary, and returns why it has ended or must be killed.
+    /// Runs the primary, and returns why PostgreSQL has exited or must be killed.
     pub(super) async fn serve(self: &Arc<Member>, is_new: bool) -> &'static str {
         let (applied, applied_revision) = watch::channel(None);
         let (beat, last_beat) = watch::channel(Instant::now());
@@ -239,7 +239,8 @@ impl Member {
         Ok(())
     }
 
-    /// Enforces the lease if this is the primary of a quorum. A candidate admits no tenant, and so needs no lease yet.
+    /// Enforces the lease if this member is the primary and its quorum has standbys. A candidate admits no tenant, and
+    /// so needs no lease yet.
     async fn apply_lease(&self, topology: &Topology) -> Result<(), Error> {
         self.lease.guard().await?;
         match topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
@@ -300,7 +301,7 @@ impl Member {
         .await;
     }
 
-    /// Begins a fast shutdown when the registry asks for a switchover, which also rejects tenants.
+    /// Begins a fast shutdown when the registry asks for a switchover. The shutdown also rejects tenants' logins.
     async fn switch_over(&self) {
         let is_requested = |saved: &Arc<Saved>| saved.topology.phase == Phase::Switchover;
         loop {

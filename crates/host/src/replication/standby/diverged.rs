@@ -36,7 +36,7 @@ impl Member {
         }
     }
 
-    /// Ends the report of diverged WAL once an operator has deleted its folder.
+    /// Stops reporting diverged WAL once an operator has deleted its folder.
     pub(in crate::replication) async fn forget_deleted_wal(&self) {
         let Some(wal) = self.store.get().diverged.clone() else {
             return;

@@ -22,7 +22,7 @@ const PROMOTION_POLL: Duration = Duration::from_millis(10);
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A rewound standby that is not consistent, and makes no progress for this long, is cloned.
+/// A rewound standby is cloned again if it is not yet consistent and makes no progress for this long.
 const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A standby whose start makes no progress for this long is rewound without knowing where its WAL ends.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -187,7 +187,7 @@ impl Member {
     }
 
     pub(super) async fn connect_to_leader(&self) -> Result<Session, Error> {
-        // Before its first clone, nothing else has installed the certificates.
+        // Before this member's first clone, nothing else has installed the certificates.
         if !self.host.installation().has_data() || self.store.get().data == Data::Incomplete {
             self.host.members().install_member_tls()?;
         }
@@ -253,7 +253,7 @@ impl Member {
                 false => Ok(()),
             };
             self.note("history", history);
-            // It may have caught up while the primary was being asked.
+            // The standby may have caught up while the primary was being asked.
             if self.note("upstream", is_removed) == Some(true) && observed.borrow().needs == needs {
                 return "the primary has removed WAL that it needs";
             }

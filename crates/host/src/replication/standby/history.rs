@@ -1,4 +1,4 @@
-//! Fences a standby that has left its primary's history, as by a promotion by hand. It is then cloned again.
+//! Fences a standby that has left its primary's history, for example by a manual promotion. It is then cloned again.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Member {
         }
         self.host.postmaster().kill().await?;
         self.mark_diverged(end.flatten().unwrap_or(UNKNOWN)).await?;
-        // Write this file last: an agent that restarts meanwhile detects the promotion by its absence.
+        // Write this file last: if the agent restarts meanwhile, the missing file shows that there was a promotion.
         Ok(self.host.installation().write_standby_signal()?)
     }
 

@@ -38,12 +38,12 @@ impl<'a> Listening<'a> {
         self.is_pause_due
     }
 
-    /// Returns the listener for the next start. If the standby will admit tenants, writes those rules before it starts.
+    /// Returns the listener for the next start. If the standby will admit tenants, first writes their HBA rules.
     pub(super) async fn prepare_start(&self, follows: bool) -> Listener {
         let host = &self.member.host;
         let refuses = self.is_pause_due || self.refuses_tenants(follows);
         if follows && !refuses && host.mode() != Mode::Standby && !host.postmaster().exists() {
-            // On a full disk the rules are written later.
+            // On a full disk the HBA rules are written later.
             let _ = host.set_mode(Mode::Standby).await;
         }
         match self.may_stop_listening() && refuses {
@@ -53,7 +53,7 @@ impl<'a> Listening<'a> {
         }
     }
 
-    /// Stops PostgreSQL if it needs another listener, and then returns the one that it had. Call after each probe.
+    /// Stops PostgreSQL if its listener must change, and then returns the former listener. Call after each probe.
     pub(super) async fn stop_if_wrong(
         &mut self,
         session: &mut PgConnection,

@@ -35,13 +35,14 @@ const POLL: Duration = Duration::from_millis(100);
 /// The poll interval while waiting for replay to reach the end of the WAL.
 const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A probe gets twice as long as the last one took, up to this.
+/// A probe's timeout is twice the duration of the previous probe, up to this limit.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// The time within which the startup process looks for WAL again: more than twice `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
 /// A replay that takes longer may be waiting for a tenant's query.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// An old primary starts after this long, so that it is chosen again only if the standbys cannot take over.
+/// How long a demoted primary waits before it starts as a standby. The delay lets the other standbys finish the
+/// election first, so that the demoted primary is elected again only if none of them can take over.
 const OLD_PRIMARY_DELAY: Duration = Duration::from_millis(1_500);
 /// The SQLSTATE of a recovery function on a server that is not in recovery.
 const NOT_IN_RECOVERY: &str = "55000";
@@ -61,14 +62,14 @@ type ProbeRow = (String, Option<i64>, i64, bool, Option<i32>, bool, Option<i32>,
 /// The result of one status query to the standby.
 struct Probe {
     conninfo: String,
-    /// `None` until it has replayed its own WAL and asked for more.
+    /// `None` until the standby has replayed its own WAL and asked for more.
     received: Option<u64>,
     replayed: u64,
     has_receiver: bool,
     /// The startup process, if it is waiting to look for WAL again.
     waiting: Option<i32>,
     is_paused: bool,
-    /// While it streams, the end of the primary's WAL.
+    /// While the standby streams, the end of the primary's WAL.
     upstream_lsn: Option<u64>,
     timeline: u32,
 }
@@ -76,9 +77,9 @@ struct Probe {
 /// What the last probe showed.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Observed {
-    /// The end of its WAL, once it has no upstream and has replayed everything.
+    /// The end of the standby's WAL, once it has no upstream and has replayed everything.
     pub end: Option<u64>,
-    /// The position from which it needs WAL, once it has replayed its own.
+    /// The position from which the standby needs WAL, once it has replayed its own.
     pub needs: Option<u64>,
     pub replayed: u64,
     pub quiet: Duration,
@@ -146,7 +147,7 @@ impl Member {
         }
         let message = format!(
             "{} holds another PostgreSQL instance than the group's (system identifier {found}, not {expected}). \
-             It is not replaced: move it away, and this member is cloned",
+             The agent will not replace it: move it away, and the agent will clone the primary",
             self.host.settings().data_dir.display()
         );
         Err(Error::permanent("DATA_DIR", message))
@@ -270,7 +271,7 @@ impl<'a> Supervisor<'a> {
         let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
         if member.is_unhealthy() {
             if host.mode() != Mode::Closed {
-                // On a full disk the rules are written later, and the standby must go on reporting meanwhile.
+                // On a full disk the HBA rules are written later, and the standby must go on reporting meanwhile.
                 let _ = host.set_mode(Mode::Closed).await;
             }
         } else if self.follows && host.mode() != Mode::Standby {
@@ -330,7 +331,7 @@ impl<'a> Supervisor<'a> {
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
-                    "{} is set to {}, but a standby needs its primary's {}, and runs with that. Set it to {2} or more",
+                    "{} is set to {}, but a standby needs its primary's {}, and uses that value. Set it to {2} or more",
                     limit.name, limit.configured, limit.needed
                 );
                 Err(Error::retry("SETTINGS", why))

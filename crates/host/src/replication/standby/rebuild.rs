@@ -31,8 +31,8 @@ const APPLICATION: &str = "reeve rebuild";
 const CHECKSUM_ERROR: &str = "checksum error occurred";
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
-/// The argument that marks a tool's processes as working on this member's data. Dropping it kills them, including the
-/// WAL receiver that `pg_basebackup` forks.
+/// The command-line argument that identifies a tool's processes as working on this member's data. Dropping a `Target`
+/// kills those processes, including the WAL receiver that `pg_basebackup` forks.
 struct Target(OsString);
 
 impl Member {

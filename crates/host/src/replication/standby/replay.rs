@@ -46,7 +46,7 @@ pub(super) struct ReplayCheck<'a> {
     member: &'a Member,
     checked: Instant,
     progress: Progress,
-    /// When `primary_conninfo` last was what the agent wrote.
+    /// The last time that `primary_conninfo` had the value that the agent wrote.
     configured: Instant,
 }
 
@@ -155,7 +155,7 @@ fn fault(obstacle: ReplayState) -> Option<&'static str> {
         ReplayState::Delayed => {
             Some("recovery_min_apply_delay delays its replay; run ALTER SYSTEM RESET for it")
         }
-        ReplayState::Suspended => Some("its startup process is suspended, so PostgreSQL is restarted"),
+        ReplayState::Suspended => Some("its startup process is suspended, so the agent restarts PostgreSQL"),
         ReplayState::Working => {
             Some("its replay has not advanced for 30 s; check its disk and PostgreSQL's log")
         }

@@ -129,7 +129,7 @@ impl Session {
         Ok(History::parse(timeline, &String::from_utf8_lossy(&bytes))?)
     }
 
-    /// Whether it has removed the WAL at this position.
+    /// Whether the primary has removed the WAL at this position.
     pub(super) async fn has_removed(&mut self, lsn: u64) -> Result<bool, Error> {
         let query = sqlx::query_scalar("SELECT pg_ls_dir('pg_wal', false, false)");
         let names: Vec<String> = self.upstream.ask(query.fetch_all(&mut self.connection)).await?;

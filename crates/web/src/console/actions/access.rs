@@ -153,7 +153,7 @@ impl Change for RevokeEnrollmentToken {
         Ok(Dialog {
             title: visit.fill("Revoke {}", &[visit.target()]),
             effect: visit
-                .t("No more replicas can enroll with it. To block those that have, revoke their principal."),
+                .t("No more replicas can enroll with this token. To block enrolled ones, revoke their principal."),
             verb: visit.t("Revoke"),
             back: path(&["access"]),
             fields: vec![reason_field(visit)],
@@ -185,7 +185,7 @@ impl Change for EndSession {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         Ok(Dialog {
             title: visit.t("End a session"),
-            effect: visit.t("The person is signed out there at once, and can sign in again."),
+            effect: visit.t("The person is signed out of this session at once, and can sign in again."),
             verb: visit.t("End session"),
             back: path(&["access"]),
             ..Dialog::default()

@@ -33,7 +33,7 @@ impl Change for Start {
         let fields = vec![
             Field::select("kind", visit.t("Maintenance"), visit.field_or("kind", "vacuum"), kinds.into()),
             Field::text("table", visit.t("Table"), visit.field("table"))
-                .with_hint(visit.t("Optional. Without it, every table is included.")),
+                .with_hint(visit.t("Optional. Leave it empty to include every table.")),
         ];
         Ok(Dialog { fields, ..about(&tenant, title, effect, visit.t("Start maintenance")) })
     }

@@ -97,7 +97,7 @@ pub struct Dialog {
     pub effect: String,
     /// The label of the button that makes the change.
     pub verb: String,
-    /// Where Cancel leads.
+    /// The page that Cancel returns to.
     pub back: String,
     /// The fields, with the values entered so far. If none is visible, the dry run is shown at once.
     pub fields: Vec<Field>,
@@ -137,7 +137,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The outcome of a call that starts an operation. The dry run lists its steps, and the change leads to its page.
+    /// The outcome of a call that starts an operation. The dry run lists the operation's steps, and the real call
+    /// redirects to the operation's page.
     fn of_operation(visit: &Visit, command: Vec<String>, operation: Option<v1::Operation>) -> Outcome {
         let operation = operation.unwrap_or_default();
         let steps: Vec<String> =
@@ -249,7 +250,7 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     let mut body = Vec::new();
     if was_mistyped {
         body.push(markup::alert(markup::text(
-            visit.t("The name that you typed is not the same. Nothing was changed."),
+            visit.t("The name that you typed does not match. Nothing was changed."),
         )));
     }
     let passed = markup::badge(Tone::Good, visit.t("passed"));

@@ -88,7 +88,7 @@ impl Change for Move {
         let route = text(format!("{} → {}", response.from_group, response.to_group));
         let mode = match offline || !response.obstacles.is_empty() {
             true => lines([text(visit.t("offline")), lines(response.obstacles.iter().map(message))]),
-            false => muted(visit.t("Whether its database can move online was not checked. The command with --dry-run checks that.")),
+            false => muted(visit.t("The console did not check whether the database can move online. To check, run the command with --dry-run.")),
         };
         Ok(Outcome::of_operation(visit, command, response.operation)
             .with_fact(visit.t("Group"), route)
@@ -105,7 +105,7 @@ impl Change for Switch {
         let title = visit.fill("Switch {} to its copy", &[&tenant.slug]);
         let effect = visit.t("As soon as the copy is current, the tenant pauses and then works on the copy. The maintenance window is ignored.");
         let choices = vec![
-            ("wait".to_owned(), visit.t("Try again until they have ended")),
+            ("wait".to_owned(), visit.t("Retry the switch until they have ended")),
             ("end".to_owned(), visit.t("End them, and roll them back")),
         ];
         let field =

@@ -31,7 +31,7 @@ impl Change for Restore {
         let selected = visit.field_or("backup", choices.first().map_or("", |(id, _)| id.as_str())).to_owned();
         let window = list.summary.and_then(|summary| summary.window).unwrap_or_default();
         let time_hint = match window.ranges.last().and_then(|range| range.end_time) {
-            Some(end) => visit.fill("The latest that is known to be restorable is {}. Type latest for the end of the WAL archive.", &[&format::utc(end)]),
+            Some(end) => visit.fill("The latest time that is known to be restorable is {}. Type 'latest' for the end of the WAL archive.", &[&format::utc(end)]),
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;

@@ -17,7 +17,7 @@ use crate::console::visit::{Visit, change, local, read};
 /// The default of `reeve tenant create --channel`.
 const DEFAULT_CHANNEL: &str = "ehr";
 
-/// A dialog about a tenant that leads back to its page.
+/// A dialog about a tenant. Cancel returns to the tenant's page.
 pub(super) fn about(tenant: &v1::Tenant, title: String, effect: String, verb: String) -> Dialog {
     Dialog {
         title,
@@ -176,7 +176,7 @@ impl Change for BackUp {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let tenant = tenant::get(visit).await?;
         let title = visit.fill("Back up {}", &[&tenant.slug]);
-        let effect = visit.t("The backup is taken while the tenant stays in use, and is then read back.");
+        let effect = visit.t("The backup is taken while the tenant stays in use, and is then verified.");
         Ok(about(&tenant, title, effect, visit.t("Back up")))
     }
 

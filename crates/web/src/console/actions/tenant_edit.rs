@@ -72,7 +72,7 @@ impl Change for Edit {
 struct Entry {
     /// What the tenant has now.
     current: String,
-    /// What it had when the form was opened.
+    /// What the tenant had when the form was opened.
     shown: String,
     typed: String,
 }
@@ -133,7 +133,7 @@ fn dialog(visit: &Visit, tenant: &v1::Tenant, etag: &str, entries: [Entry; 3]) -
 
 pub(super) fn domains_field(visit: &Visit, typed: &str) -> Field {
     let field = Field::text("domains", visit.t("Domains"), typed);
-    field.multiline().with_hint(visit.t("One on each line, such as hospital.example."))
+    field.multiline().with_hint(visit.t("One domain per line, such as hospital.example."))
 }
 
 pub(super) fn domain_claims(typed: &str) -> Vec<v1::Claim> {

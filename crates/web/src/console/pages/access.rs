@@ -1,4 +1,4 @@
-//! Who has access: principals, tokens and sessions.
+//! The access page, which lists principals, tokens and sessions.
 
 use reeve_domain::access::identity::profile;
 use reeve_domain::access::role::Action;
@@ -123,7 +123,7 @@ async fn enrollment_tokens(visit: &Visit) -> Result<Markup, Status> {
             scope(visit, &token.tenant_ids),
             token.oidc.as_ref().map_or_else(nothing, |rule| text(rule.subjects.join(", "))),
             match token.outdated {
-                true => badge(Tone::Neutral, visit.t("its root was replaced")),
+                true => badge(Tone::Neutral, visit.t("its root CA was replaced")),
                 false => visit.relative(token.last_use_time),
             },
             revoke_link(visit, "enrollment-tokens", &token.id, visit.t("Revoke")),

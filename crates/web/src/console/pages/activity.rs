@@ -99,7 +99,8 @@ fn statements(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
     });
     let headings =
         [visit.t("Statement"), visit.t("Total time"), visit.t("Calls"), visit.t("Mean"), visit.t("Longest")];
-    let scope = visit.t("By total time since PostgreSQL's statistics were reset. Values are removed.");
+    let scope =
+        visit.t("Sorted by total time since PostgreSQL's statistics were reset. Literal values are removed.");
     let list = table(headings, rows, visit.t("No statement has been recorded."));
     join([markup::empty(scope), list, join(missing)])
 }

@@ -20,7 +20,7 @@ use crate::console::visit::{Visit, local, read};
 const PAGE_SIZE: usize = 100;
 /// The most rows on a tenant's or a group's page.
 const SECTION_ROWS_MAX: usize = 10;
-/// The most tenants that one row links to. Its message counts the others.
+/// The most tenants that one row links to. The alert's message gives the number of the others.
 const TENANT_LINKS_MAX: usize = 10;
 
 /// Alerts cover the whole fleet, so a person who is limited to some tenants sees none.

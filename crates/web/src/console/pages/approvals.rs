@@ -1,4 +1,4 @@
-//! The requests that wait for a second person, and those that were decided lately.
+//! Lists the requests that wait for a second person's approval, and those that were decided recently.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -21,7 +21,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let list = table(headings, rows, visit.t("No request has needed approval."));
     let mut body = vec![markup::block("card", list)];
     if !visit.may(Action::CreateReadOnlyLogin) {
-        let how = markup::paragraph(visit.t("Run this to ask, and again once an admin has approved it."));
+        let how =
+            markup::paragraph(visit.t(
+                "Run this command to request access. Run it again once an admin has approved the request.",
+            ));
         let words =
             ["reeve", "psql", "TENANT", "--read-only", "--for", "1h", "--reason", "TEXT"].map(str::to_owned);
         body.push(markup::section(

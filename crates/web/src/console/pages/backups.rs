@@ -97,7 +97,10 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
             visit.t("Point in time"),
             lines(window.ranges.iter().map(range).chain([message(&window.closed_reason)])),
         ),
-        (visit.t("Not checked, but a restore will try"), lines(window.unconfirmed_ranges.iter().map(range))),
+        (
+            visit.t("Unconfirmed times that may be restorable"),
+            lines(window.unconfirmed_ranges.iter().map(range)),
+        ),
         (visit.t("Next backup"), visit.relative(summary.next_time)),
     ]));
     let headings = [visit.t("Backup"), visit.t("Kind"), visit.t("State"), visit.t("Size"), visit.t("Action")];
@@ -105,7 +108,7 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
     parts.push(markup::table(headings, rows, visit.t("It has no backup yet.")));
     if list.backups.len() > ROWS_MAX {
         let command = format!("reeve backup ls {}", summary.slug);
-        parts.push(markup::empty(visit.fill("There are more. {} lists all.", &[&command])));
+        parts.push(markup::empty(visit.fill("There are more. Run {} to list them all.", &[&command])));
     }
     join(parts)
 }
@@ -114,7 +117,7 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
     let state = match backup.state() {
         State::Verified if backup.load_failure_time.is_some() => badge(Tone::Bad, visit.t("did not load")),
         State::Verified if backup.drill_time.is_some() => badge(Tone::Good, visit.t("restore tested")),
-        State::Verified => badge(Tone::Good, visit.t("read back")),
+        State::Verified => badge(Tone::Good, visit.t("verified")),
         State::Damaged => badge(Tone::Bad, visit.t("damaged")),
         State::NoKey => badge(Tone::Bad, visit.t("no key")),
         state => badge(Tone::Neutral, visit.word(state.as_str_name())),

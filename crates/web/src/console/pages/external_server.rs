@@ -44,7 +44,7 @@ pub(super) fn features(visit: &Visit, group: &v1::Group) -> Markup {
             Level::Works => badge(Tone::Good, visit.t("works")),
             Level::Limited => badge(Tone::Warning, visit.t("limited")),
             Level::Unavailable => badge(Tone::Neutral, visit.t("unavailable")),
-            Level::Providers => badge(Tone::Neutral, visit.t("the provider's")),
+            Level::Providers => badge(Tone::Neutral, visit.t("handled by the provider")),
             Level::Unspecified => badge(Tone::Neutral, visit.t("not checked")),
         };
         [text(&row.title), level, message(&row.reason)]

@@ -8,10 +8,10 @@ use crate::console::format::path;
 use crate::console::markup::{self, Markup, Tone, badge, join, link, message, muted, nothing, text};
 use crate::console::visit::{Visit, read};
 
-/// Rows of the table. The damaged databases come first.
+/// The maximum number of rows in the table. Damaged databases come first.
 const ROWS_MAX: usize = 20;
 
-/// How many databases are in each state, and those that are not intact.
+/// Shows the number of databases in each state, and lists those that are not intact.
 pub(super) async fn of_group(visit: &Visit, group: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::GetIntegrityRequest { group: group.to_owned(), ..Default::default() };

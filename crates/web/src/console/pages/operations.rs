@@ -1,4 +1,4 @@
-//! Operations, and the steps of one.
+//! The list of operations, and the page that shows one operation's steps.
 
 use reeve_proto::v1;
 use reeve_proto::v1::operation::{Kind, State};

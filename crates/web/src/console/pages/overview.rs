@@ -68,10 +68,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// A figure for each section, and then the sections. Those that found nothing come last.
+/// Lays out a summary with one count for each section, and then the sections. Those that found nothing come last.
 fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)>) -> Vec<Markup> {
     if sections.is_empty() {
-        return vec![markup::empty(visit.t("Your role allows none of the console's pages."))];
+        return vec![markup::empty(visit.t("Your role has access to none of the console's pages."))];
     }
     let (mut figures, mut first, mut last) = (Vec::new(), Vec::new(), Vec::new());
     for (title, tone, found) in sections {
@@ -146,7 +146,7 @@ fn waiting_rows(visit: &Visit, ranking: &v1::ListTenantLoadResponse) -> Findings
 
 fn rest(visit: &Visit, has_more: bool, command: &str) -> Markup {
     match has_more {
-        true => markup::empty(visit.fill("There are more. {} lists all.", &[command])),
+        true => markup::empty(visit.fill("There are more. Run {} to list them all.", &[command])),
         false => nothing(),
     }
 }

@@ -14,7 +14,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, read};
 
-/// The button that leads here from the list of groups.
+/// The button on the list of groups that links to this page.
 pub(super) fn button(visit: &Visit) -> Markup {
     match visit.may(Action::ReadTenant) && visit.sees_fleet() {
         true => markup::button(Emphasis::Plain, "/rebalance", visit.t("Rebalance")),
@@ -39,7 +39,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let filters = [
         Field::select("region", visit.t("Region"), region, choices),
         Field::text("tolerance", visit.t("Tolerance in %"), visit.field("tolerance")),
-        Field::text("min_size_gap_mib", visit.t("Least difference in MiB"), visit.field("min_size_gap_mib")),
+        Field::text(
+            "min_size_gap_mib",
+            visit.t("Minimum difference in MiB"),
+            visit.field("min_size_gap_mib"),
+        ),
     ];
     let mut body = vec![form::filters("/rebalance", &filters, &visit.t("Show"))];
     if !plan.staying.is_empty() {
@@ -115,7 +119,7 @@ fn moves(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
         true => markup::paragraph(visit.t("More moves would help. Come back when these are done.")),
         false => nothing(),
     };
-    let how = visit.t("Whether each database can move online was not checked. This command checks that, and runs the moves one at a time:");
+    let how = visit.t("The console did not check whether each database can move online. This command checks that, and runs the moves one at a time:");
     join([table, limited, markup::paragraph(how), markup::command(&command)])
 }
 
@@ -129,7 +133,7 @@ fn balances(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
             };
         let window = group.load_window.map(|window| match group.load_settled {
             true => muted(visit.fill("mean over {}", &[&visit.duration(window)])),
-            false => muted(visit.t("watched too briefly to cause a move")),
+            false => muted(visit.t("not measured long enough to justify a move")),
         });
         [
             lines([link(path(&["groups", &group.group]), &group.group), message(&group.left_out)]),

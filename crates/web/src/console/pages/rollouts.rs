@@ -73,7 +73,7 @@ fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
         body.push(markup::notice(tone, message(&rollout.detail)));
     }
     if !rollout.drops_data.is_empty() {
-        let title = markup::strong(visit.t("Its files drop data."));
+        let title = markup::strong(visit.t("The migrations of this rollout drop data."));
         body.push(markup::notice(
             Tone::Warning,
             join([title, markup::lines(rollout.drops_data.iter().map(code))]),

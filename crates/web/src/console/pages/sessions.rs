@@ -40,7 +40,7 @@ struct Ranked<'a> {
 }
 
 impl Ranked<'_> {
-    /// It blocks others, and waits for no lock itself.
+    /// Whether the session blocks others, and waits for no lock itself.
     fn is_root_blocker(&self) -> bool {
         self.waiters > 0 && self.session.blocked_by.is_empty()
     }
@@ -76,13 +76,13 @@ pub fn count_waiters(sessions: &[DatabaseSession], pid: u32) -> usize {
     }
 }
 
-/// Its state, and for how long it has been in it.
+/// A session's state, and how long the session has been in that state.
 pub fn state(visit: &Visit, session: &DatabaseSession) -> Markup {
     let since = visit.fill("for {}", &[&length(visit, session.state_ms)]);
     join([message(&session.state), muted(since)])
 }
 
-/// Its application, address and role.
+/// A session's application, client address and role.
 pub fn client(session: &DatabaseSession) -> Markup {
     lines([text(&session.application), muted(&session.client_address), muted(&session.role)])
 }

@@ -113,7 +113,7 @@ pub fn domains(tenant: &v1::Tenant) -> Vec<String> {
     claims.map(|claim| claim.key.clone()).collect()
 }
 
-/// Each as `name=value`, sorted.
+/// A tenant's labels as `name=value`, sorted.
 pub fn labels(tenant: &v1::Tenant) -> Vec<String> {
     let mut labels: Vec<String> =
         tenant.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();

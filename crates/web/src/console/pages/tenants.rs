@@ -123,8 +123,8 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
     Ok(join([rows, visit.pager(&page.next_page_token)]))
 }
 
-/// Lists tenants with their health and load, which only the leader knows. If that fails, lists them without those,
-/// unless the filter or the sort order needs them.
+/// Lists tenants with their health and load, which only the leader knows. If that fails, falls back to a list without
+/// health and load, unless the filter or the sort order needs them.
 async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
     let state = visit.choice("state", &STATES)?;
     let grades = visit.choice("health", &GRADES)?;

@@ -7,7 +7,7 @@ use crate::rest::json::{DURATION, STRUCT, TIMESTAMP};
 use crate::rest::names;
 use crate::rest::route::{Parameter, Place, Route};
 
-/// Messages below this depth are left out.
+/// Messages that are nested deeper than this are left out.
 const DEPTH_MAX: usize = 3;
 
 /// Sample texts for string fields, by the suffix of the field's full name. The first matching row wins.

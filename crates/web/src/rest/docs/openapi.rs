@@ -136,7 +136,8 @@ fn request_body(route: &Route, schemas: &mut Schemas) -> Json {
     body
 }
 
-/// Whether a repeated `Idempotency-Key` gets the first response. Not for a join token, whose secret is not stored.
+/// Whether a repeated `Idempotency-Key` gets the first response. A request for a join token does not, because the
+/// token's secret is not stored.
 fn repeats_response(route: &Route) -> bool {
     has_header(route, IDEMPOTENCY_KEY) && route.rpc != Rpc::AccessCreateJoinToken
 }
@@ -160,7 +161,7 @@ fn parameter(route: &Route, parameter: &Parameter, schemas: &mut Schemas) -> Jso
         IDEMPOTENCY_KEY => {
             description = match repeats_response(route) {
                 true => "For 24 hours, a request with the same key gets the first response and changes nothing more. Use a UUID.",
-                false => "It does not prevent a repeat here: each request creates another token, because the secret is shown only once.",
+                false => "This route does not deduplicate requests: each one creates another token, because the secret is shown only once.",
             }
             .to_owned();
             schema["pattern"] = "^[!-~]{1,64}$".into();

@@ -99,7 +99,7 @@ pub(super) fn reference(name: &str) -> Json {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// The name of a type with those of the messages around it, such as `Tenant.State`.
+/// A type's name, qualified by the messages that enclose it, such as `Tenant.State`.
 fn qualified(parent: Option<MessageDescriptor>, full_name: &str) -> String {
     let name = names::of(full_name);
     match parent {

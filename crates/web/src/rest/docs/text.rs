@@ -11,7 +11,7 @@ use crate::rest::route::Route;
 /// The path of a file's `syntax` line, which carries the comment on the file.
 const SYNTAX: [i32; 1] = [12];
 
-/// For fields that mean the same everywhere, and so have no comment.
+/// Descriptions of fields that mean the same everywhere, and so have no comment in the protos.
 #[rustfmt::skip]
 const USUAL_FIELDS: &[(&str, &str)] = &[
     ("tenant", "A tenant's id or slug."),

@@ -57,7 +57,7 @@ fn check_size(body: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The start of a name that the caller chose, for an error.
+/// Truncates a name that the caller sent, so that an error can quote it.
 pub(in crate::rest) fn shortened(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX).collect()
 }
@@ -177,7 +177,7 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
     Ok(message)
 }
 
-/// Whether it is a number that a `Struct`, which has only doubles, may not hold exactly.
+/// Whether the value is a number that a `Struct` may have to round, because it stores all numbers as doubles.
 fn may_be_rounded(json: &Json) -> bool {
     match json.as_i64() {
         Some(integer) => integer.unsigned_abs() > EXACT_MAX,

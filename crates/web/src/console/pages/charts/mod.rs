@@ -94,7 +94,7 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
     let Some(((peak, peak_at), (latest, latest_at))) = metric.peak(points).zip(latest) else {
         let why = match metric {
             Metric::Lag => {
-                visit.t("No samples were found. The lag is measured only while a standby of Reeve's streams.")
+                visit.t("No samples were found. The lag is measured only while a standby that Reeve manages is streaming.")
             }
             _ => visit.t("No samples were found."),
         };

@@ -39,10 +39,10 @@ pub enum NotDurable {
 /// Receives the duration of a disk operation or a peer call. It also runs on the log's thread, and must not block.
 pub type LatencyObserver = Arc<dyn Fn(TimedEvent, Duration) + Send + Sync>;
 
-/// A disk operation or, on the leader, a call to a peer whose duration is measured.
+/// An operation whose duration is measured: a disk operation, or a call from the leader to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimedEvent {
-    /// From handing a flush to the log's writer to its callback.
+    /// The time from handing a flush to the log's writer until the flush's callback runs.
     LogFlush,
     SnapshotWrite,
     /// Loading, verifying and installing a received snapshot.

@@ -36,7 +36,7 @@ const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_p
 const TAKE_TOKEN: &str = "SELECT pg_backend_pid() FROM pg_advisory_lock($1, 0)";
 const END: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1)";
 
-/// The advisory lock of a server group. Dropping it releases the lock, and the [`Server`] opens no more admin sessions.
+/// The advisory lock of a server group. Once it is dropped, the [`Server`] opens no more admin sessions.
 pub struct Lock {
     server: Server,
     session: Mutex<PgConnection>,

@@ -21,7 +21,7 @@ const ALL: &str = "SELECT datname::text, coalesce(has_database_privilege(r.oid, 
     FROM pg_database d LEFT JOIN pg_roles r ON r.rolname = d.datname WHERE d.oid IN {our_databases}";
 
 /// Opens or closes the tenant's database for its logins, and returns whether that changed anything.
-/// A database that does not exist is closed.
+/// A database that does not exist counts as closed.
 pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
     if is_so(server, tenant, is_open).await? {
         return Ok(false);

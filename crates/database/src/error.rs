@@ -9,9 +9,9 @@ use reeve_storage::store::{Reason, StoreError};
 
 use crate::{agent_schema, redact};
 
-/// The SQLSTATE with which `roles::disown` refuses.
+/// The SQLSTATE that `roles::disown` raises if a role owns a database or tablespace that Reeve did not create.
 pub(crate) const OWNS_SHARED_OBJECT: &str = "RV001";
-/// PostgreSQL answered, but not with the rows that the agent expects.
+/// The error code for a query that returned other rows than the agent expects.
 pub const UNEXPECTED_RESULT: &str = "UNEXPECTED_RESULT";
 
 /// Why an action on the instance failed.
@@ -83,7 +83,7 @@ fn is_transient(code: &str) -> bool {
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
         agent_schema::NAME_IS_TAKEN => {
-            Some("the schema _reeve_agent is reserved for Reeve; rename the tenant's own in a migration")
+            Some("the schema _reeve_agent is reserved for Reeve; rename the tenant's schema in a migration")
         }
         OWNS_SHARED_OBJECT => Some(
             "one of the tenant's roles owns a database or a tablespace that Reeve did not create; give it another owner",

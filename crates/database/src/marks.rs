@@ -74,8 +74,8 @@ pub fn marked(name: &str) -> String {
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
-        // Leave the name unchanged. On a shared server, an agent that takes over finds its predecessor's sessions by
-        // it.
+        // Leave the name unchanged. On a shared server, an agent that takes over uses this name to find its
+        // predecessor's sessions.
         (true, name) if name.contains(" @") => options,
         (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
             options.application_name(&marked(&name))

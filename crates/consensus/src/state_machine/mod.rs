@@ -69,8 +69,8 @@ impl SharedState {
     }
 }
 
-/// Whether nothing has changed that could give an agent new work. An agent's orders derive from the operations and the
-/// groups, and its access from the principals.
+/// Whether both States give agents the same work. An agent's orders derive from the operations and the groups, and its
+/// access derives from the principals.
 fn is_same_work(before: &State, after: &State) -> bool {
     before.operations.ptr_eq(&after.operations)
         && before.groups.ptr_eq(&after.groups)

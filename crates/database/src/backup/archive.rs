@@ -172,7 +172,7 @@ impl<'a> Archive<'a> {
         Ok(())
     }
 
-    /// Gives chunks to a method of [`Blocks`] until it has a result.
+    /// Feeds chunks to `step`, a method of [`Blocks`], until it returns a result.
     async fn decode<T>(
         &mut self,
         mut step: impl FnMut(&mut Blocks, &mut &[u8]) -> Result<Option<T>, pg_dump::Error>,
@@ -358,7 +358,7 @@ mod tests {
 
     const ROWS: &[u8] = b"1\tLan\n2\t\\\\.\n\\.\n\n\n";
 
-    /// An archive with one table, as this version of the format has it.
+    /// An archive with one table, in format version 1.`minor`.
     fn archive(minor: u8, method: u8) -> Vec<u8> {
         let (text, null) = (|text: &str| piece(text.as_bytes()), vec![1, 1, 0, 0, 0]);
         let int = |value| int_bytes(value).to_vec();

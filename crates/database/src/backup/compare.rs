@@ -25,8 +25,8 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// The number of rows, if they were masked. Masked rows cannot be compared, so only the restore itself reports the
-    /// rows that it could not insert.
+    /// The number of rows, if they were masked. Masked rows cannot be compared with the backup, so a row that could not
+    /// be inserted is reported only by the restore itself.
     pub masked_rows: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ impl Source<'_> {
                 compare_counts(expected, &found, &relations, differences);
                 differences.unchecked.push(
                     match (self.manifest, has_hashes) {
-                        (None, _) => "definitions and rows, of which a dump has no record",
+                        (None, _) => "definitions and rows, because an uploaded dump has no manifest",
                         (_, false) => {
                             "definitions and the rows' values, which a backup of release 0.1 did not record"
                         }
@@ -68,7 +68,7 @@ impl Source<'_> {
         };
         let (schema_version, schema_checksum) = snapshot.schema().await?;
         if let Some(manifest) = self.manifest.filter(|manifest| manifest.schema_version != schema_version) {
-            let what = format!("is {schema_version}, and the backup's is {}", manifest.schema_version);
+            let what = format!("is {schema_version}, but the backup's is {}", manifest.schema_version);
             differences.add("the schema version", what);
         }
         Ok(DatabaseLoaded {
@@ -95,7 +95,7 @@ impl Source<'_> {
                     .push("definitions, which a backup of release 0.1 did not record".to_owned());
                 return Ok(MASKED.to_owned());
             }
-            (Some(_), None) => return Ok("the row counts are the backup's".to_owned()),
+            (Some(_), None) => return Ok("the row counts match the backup".to_owned()),
             (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
         };
         let mut session = connect(&server.bulk_options(DUMP_ROLE, database)).await?;
@@ -112,10 +112,10 @@ impl Source<'_> {
         }
         definitions::compare(&recorded.definitions, &found, compares_text, differences);
         if self.masked_rows.is_some() {
-            return Ok(format!("{} definitions are the backup's; {MASKED}", found.len()));
+            return Ok(format!("{} definitions match the backup; {MASKED}", found.len()));
         }
         Ok(format!(
-            "{} definitions and {} row hashes are the backup's",
+            "{} definitions and {} row hashes match the backup",
             found.len(),
             recorded.rows.len() - differences.refreshed.len()
         ))
@@ -150,7 +150,7 @@ async fn compare_hashes(
         let uses_query = set.block.is_some();
         let columns = if uses_query { &relation.stored_columns } else { &relation.columns };
         if !set.columns.iter().all(|column| columns.contains(column)) {
-            differences.add(&object, "has other columns");
+            differences.add(&object, "lacks a column that the backup has");
             continue;
         }
         if uses_query {
@@ -198,7 +198,7 @@ fn compare_digests(
     differences: &mut Differences,
 ) {
     if found.count != expected.count {
-        differences.add(object, format!("has {} {what}, and the backup {}", found.count, expected.count));
+        differences.add(object, format!("has {} {what}, but the backup has {}", found.count, expected.count));
     } else if found.hash != expected.hash {
         differences.add(object, format!("has {what} that differ from the backup's"));
     }
@@ -309,7 +309,7 @@ mod tests {
         for (found, lines) in [
             (tables(&[("p0", 3, "b"), ("p1", 0, "0")]), &[][..]),
             (tables(&[("p0", 3, "c")]), &["table p has rows that differ from the backup's"]),
-            (tables(&[("p0", 1, "1")]), &["table p has 1 rows, and the backup 3"]),
+            (tables(&[("p0", 1, "1")]), &["table p has 1 rows, but the backup has 3"]),
             (tables(&[("other", 3, "b")]), &["table p is missing"]),
         ] {
             let mut differences = Differences::default();

@@ -63,7 +63,7 @@ impl Differences {
                      what could not be loaded is left out"
             }
             false => {
-                "To get everything else, restore, undelete, move or import with --accept-differences; tables \
+                "To get everything else, repeat the command with --accept-differences; tables \
                       and rows that could not be loaded are then left out, so correct those in the source if you can"
             }
         };
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_named_once_and_a_long_list_is_counted() {
+    fn an_object_is_listed_once_and_a_long_list_is_shortened() {
         let mut differences = Differences::default();
         assert_eq!(differences.check(false), Ok(Vec::new()));
         differences.add("table public.json", "could not be created");

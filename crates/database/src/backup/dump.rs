@@ -32,7 +32,7 @@ const POLL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)]
 
 const LEDGER: &str = "_reeve.schema_migrations";
 
-/// The tables that a dump holds: name, the narrowest column, and all columns by name.
+/// The tables that a dump holds. Each row has a table's name, its narrowest column, and a sorted list of its columns.
 const TABLES: &str = "
     SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\",
         (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped

@@ -16,7 +16,7 @@ const SUSPECTS: &str = include_str!("shortened.sql");
 /// Forces a plain index scan, because only that reads the row that each index entry points to.
 const BEFORE_SCAN: &str = "SAVEPOINT scan; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
     SET LOCAL enable_sort = off; SET LOCAL jit = off";
-/// The table or its column was dropped since it was listed.
+/// The SQLSTATEs that mean that the table or its column was dropped after it was listed.
 const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 
 /// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.

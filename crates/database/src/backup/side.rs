@@ -70,8 +70,8 @@ impl<'a> SideDatabase<'a> {
         self.server.execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")]).await
     }
 
-    /// Creates the database empty, with the privileges of a new tenant's database. It replaces one left by an earlier
-    /// attempt.
+    /// Creates an empty database with the privileges of a new tenant's database. A database that an earlier attempt
+    /// left is dropped first.
     pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());

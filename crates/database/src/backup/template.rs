@@ -32,7 +32,7 @@ pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error
         let object = header.and_then(|line| line.split_once("Name: ")?.1.split(';').next());
         let why = format!(
             "the migrations stored the name of the database or of one of its roles in {}, and that name would be \
-             wrong in a new tenant; look it up when it is needed, and give policies to PUBLIC",
+             wrong in a new tenant; look the name up at run time, and create policies TO PUBLIC",
             object.unwrap_or("an object")
         );
         return Err(Error::permanent("TEMPLATE", why));

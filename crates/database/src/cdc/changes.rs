@@ -16,11 +16,11 @@ use super::selection::Selection;
 use super::table::{Column, Name, SchemaChange, Table};
 use crate::agent_schema;
 
-/// The catalog as it was when the session began. That can be later than the changes that are being decoded.
+/// The catalog as it was when the session began, so it may be newer than the changes that are being decoded.
 #[derive(Default)]
 pub struct Catalog {
     pub tables: HashMap<u32, Table>,
-    /// Names of types, for columns that have changed since.
+    /// Type names by OID, to describe columns that have been altered since the change that is being decoded.
     pub types: HashMap<u32, String>,
     /// Schema changes are detected by polling (see `polling`). Each arrives as a marker in the WAL, possibly after rows
     /// that it has already affected.
@@ -349,8 +349,8 @@ impl<'a> Changes<'a> {
         if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
             self.batch.discard(commit, self.number, table);
         }
-        // The schema change normally takes the second of its two numbers. One from release 0.2 takes the first, because
-        // that release may already have sent it under that ID.
+        // A schema change reserves two event numbers, and normally takes the second. A change recorded by release 0.2
+        // takes the first, because that release may already have sent it under that ID.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
         self.unannounced.remove(&id);
@@ -454,7 +454,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// The table as it was at the change, completed from the catalog.
+    /// The table as it was at the time of the change, with the details that the WAL lacks taken from the catalog.
     fn as_decoded(&self, relation: &Relation, known: Option<&Table>) -> Table {
         let mut table = known.cloned().unwrap_or_default();
         let described = std::mem::take(&mut table.columns);

@@ -1,4 +1,4 @@
-//! A logical replication connection, as the admin account or to a foreign server. It evaluates no tenant's code.
+//! A logical replication connection, either as the admin account or to a foreign server. It runs no tenant code.
 
 use std::io;
 
@@ -140,8 +140,8 @@ impl Connection {
                     false => "trust, peer, a certificate or the given password",
                 };
                 let why = format!(
-                    "the server asks a replication connection to authenticate in another way than {methods}; change \
-                     its pg_hba.conf"
+                    "a replication connection can authenticate only with {methods}, but the server asks for \
+                     another method; change its pg_hba.conf"
                 );
                 return Err(Error::permanent("CONNECTION", why));
             }

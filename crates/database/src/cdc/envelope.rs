@@ -68,8 +68,7 @@ pub struct Batch {
     pub edit: EditStage,
 }
 
-/// How far the last edit of the stream's tables or masking rules has reached the sink, once the sink has stored this
-/// batch.
+/// The progress of the last edit to the stream's tables or masking rules, once the sink has stored this batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EditStage {
     #[default]
@@ -123,7 +122,7 @@ impl Origin {
         format!("{}-{:016x}-{:012x}", self.id_prefix, id.lsn, id.number)
     }
 
-    /// Without `xid`, it is a snapshot.
+    /// The shared fields of a transaction's events or, if `xid` is `None`, of a snapshot's events.
     pub fn commit(&self, lsn: u64, time: i64, xid: Option<u32>) -> Commit {
         Commit {
             lsn,
@@ -176,7 +175,7 @@ impl Batch {
         self.oldest.get_or_insert_with(now);
     }
 
-    /// Moves the last event, which is of this commit, to a new batch.
+    /// Moves the last event, which belongs to `commit`, to a new batch.
     pub(super) fn split_off_last(&mut self, commit: &Commit) -> Batch {
         let mut rest = Batch::default();
         if let Some((id, range)) = self.events.pop() {
@@ -188,7 +187,7 @@ impl Batch {
         rest
     }
 
-    /// Adds members to the last event. They begin with a comma.
+    /// Adds JSON members to the last event. `members` must begin with a comma.
     pub(super) fn extend_last(&mut self, members: &str) {
         if let Some((_, range)) = self.events.last_mut() {
             self.body.pop();

@@ -12,16 +12,15 @@ use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
 
-/// PostgreSQL rejects updates and deletes in a table without a replica identity if one of its publications publishes
-/// them. So the first publication has the inserts and truncates of all tables, and the second the updates and deletes
-/// of tables with a replica identity.
+/// The first publication has the inserts and truncates of all tables. The second has the updates and deletes, but only
+/// of tables with a replica identity: publishing them for any other table would make PostgreSQL reject those writes.
 pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
 pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
 /// Release 0.2 kept that table in `pg_catalog`. A lagging stream still finds its rows in the WAL.
 pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
 
-/// How the names in the agent's schema begin.
+/// The prefix of the streams' objects in the agent's schema.
 const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
 const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
@@ -56,8 +55,8 @@ const DATABASES: &str = "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN
 const UNFOLLOWED: &str = "(is_published <> (description ->> 'problem' IS NULL) OR description IS DISTINCT FROM \
     (SELECT known.description FROM _reeve_agent.cdc_tables known WHERE known.id = described.id))";
 
-/// Makes the WAL hold all changes of the selected tables from now on. Locks no other table. Safe to repeat.
-/// Returns false if some of them have to wait until a migration has ended.
+/// Publishes the selected tables, so that all their changes can be decoded from now on. Locks no other table. Safe to
+/// repeat. Returns false if some tables cannot be published until a migration has ended.
 pub async fn install(
     server: &Server,
     session: &mut PgConnection,

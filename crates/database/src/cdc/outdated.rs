@@ -159,7 +159,7 @@ impl<'a> Outdated<'a> {
         self.resend.as_ref().is_some_and(|resend| resend.piece.is_none())
     }
 
-    /// Takes the resend's next batch. Its position is 0 until the batch with the last row.
+    /// Accepts the resend's next batch. A batch's position is 0 until the snapshot's last row has been read.
     pub fn add_piece(&mut self, piece: Batch) {
         if let Some(resend) = &mut self.resend {
             resend.piece = Some((piece, 0));

@@ -56,8 +56,7 @@ impl Selection {
             |column: &Column| mask::Column { name: column.name.clone(), type_name: column.type_name.clone() };
         let (root, columns): (_, Vec<_>) = (table.root(), table.columns.iter().map(column).collect());
         let unfit = |why: String| {
-            let why =
-                format!("the masking rules do not fit: {why}; give the stream rules that do with --mask");
+            let why = format!("the masking rules do not fit: {why}; pass corrected rules with --mask");
             Error::permanent("MASK_RULES", why)
         };
         let (own, parent) = (table.name.to_string(), root.to_string());
@@ -139,7 +138,7 @@ impl Selection {
         };
         let why = format!(
             "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL, and a \
-             partitioned one needs a partition: alter it in a migration, or name the others with --tables"
+             partitioned table needs a partition: alter it in a migration, or leave it out with --tables"
         );
         Err(Error::permanent("TABLES", why))
     }

@@ -34,7 +34,7 @@ pub struct Slot {
     pub confirmed: u64,
 }
 
-/// Each generation has a slot of its own. The name is safe in SQL, whatever the ID.
+/// The name of a stream's slot. Each generation has its own slot. The name is safe in SQL, whatever the stream's ID.
 pub fn name(order: &StreamOrder) -> String {
     let id = order.stream_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     format!("reeve_{id}_{}", order.generation)
@@ -62,7 +62,7 @@ pub async fn too_far_behind(server: &Server) -> Result<Vec<String>, Error> {
     Ok(query.fetch_all(server).await?)
 }
 
-/// Refuses a new stream on a server whose settings the agent cannot change, if it could not run there.
+/// Fails if the server's settings do not allow a new stream. It is for servers whose settings the agent cannot change.
 pub async fn check_server(server: &Server) -> Result<(), Error> {
     let query = "SELECT current_setting('wal_level') = 'logical', \
         current_setting('max_replication_slots')::integer - (SELECT count(*) FROM pg_replication_slots), \

@@ -49,7 +49,7 @@ pub struct Column {
     pub is_filled: bool,
 }
 
-/// What happened to one table: in one statement as the event trigger reports it, or between two polls.
+/// A change to one table's schema: one statement that an event trigger reported, or the difference between two polls.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SchemaChange {
     pub before: Option<Table>,

@@ -64,7 +64,7 @@ impl Encoding {
         }
     }
 
-    /// A value that has no other form, such as `NaN` or `infinity`, is written as a string.
+    /// Writes a value as JSON. A value that its JSON type cannot represent, such as `NaN`, is written as a string.
     pub(super) fn write(self, text: &str, out: &mut Vec<u8>) {
         let start = out.len();
         let written = match self.is_array {

@@ -1,4 +1,4 @@
-//! The SQL that keeps a database unchanged while a move copies it, and finds the changes that it cannot refuse.
+//! The SQL that keeps a database unchanged while a move copies it, and detects the changes that it cannot prevent.
 //!
 //! Triggers refuse DDL and changes of rows. No trigger fires for `nextval`, `setval` or
 //! `EXPLAIN ANALYZE CREATE TABLE … AS`, so the freeze records what those can change, and the move compares it later.
@@ -13,7 +13,7 @@ use crate::server::{Server, Statement};
 /// The comment on a frozen login. It makes the isolation check accept the login's read-only default.
 pub const FROZEN: &str = "reeve: read-only for a move";
 
-/// How the names in the agent's schema begin.
+/// The prefix of the freeze's objects in the agent's schema.
 const PREFIX: &str = "freeze_";
 const INSTALL: &str = include_str!("install.sql");
 const RECORD: &str = include_str!("record.sql");

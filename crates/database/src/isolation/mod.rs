@@ -96,7 +96,8 @@ pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
     Ok(session)
 }
 
-/// A finding with bounded texts and no control characters, since a tenant may have chosen the names in it.
+/// Builds a finding. A tenant may have chosen the names in it, so its texts are truncated and control characters are
+/// replaced.
 pub fn found(
     rule: Rule,
     tenant: Option<TenantId>,

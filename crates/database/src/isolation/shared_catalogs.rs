@@ -27,9 +27,9 @@ macro_rules! tenant_in {
 }
 pub(super) use {tenant_in, tenant_of};
 
-/// Each query returns a bounded number of distinct (tenant, subject) rows. Every tenant's first row comes before any
-/// tenant's second, so that one tenant's findings cannot hide another's. `$1`: allowed roles. `$2`: allowed databases.
-/// `$3`: the one tenant to check, or NULL for all.
+/// Builds a query that returns a bounded number of distinct (tenant, subject) rows. The tenants' rows are interleaved,
+/// so that one tenant's findings cannot crowd out another's. `$1`: allowed roles. `$2`: allowed databases. `$3`: the
+/// one tenant to check, or NULL for all.
 ///
 /// `roles` and `dbs` compute each name's tenant once, however many rows name it.
 macro_rules! check_query {

@@ -32,7 +32,7 @@ const FUNCTIONS: [&str; 2] = [
     "function reeve_cdc_follow_ddl() runs as ",
 ];
 
-/// The database of each stream, by the name of its slot. `None`: the registry has not listed them yet.
+/// The database of each stream, by the name of its slot. `None`: the registry has not sent its list of streams yet.
 pub struct Registered(pub Option<BTreeMap<String, String>>);
 
 impl Registered {

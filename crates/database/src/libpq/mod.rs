@@ -1,4 +1,4 @@
-//! Reads what users already have for libpq: connection strings and the password file.
+//! Parses libpq's connection strings and password file.
 
 pub mod conninfo;
 pub mod pgpass;

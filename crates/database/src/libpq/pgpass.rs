@@ -6,7 +6,7 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-/// libpq's default socket folder depends on its build. A line for `localhost` also matches each of these.
+/// libpq's default socket folder depends on its build, so a line for `localhost` matches any of these folders.
 const DEFAULT_SOCKET_FOLDERS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
 /// The text of a password file.
@@ -27,7 +27,7 @@ impl PasswordFile {
         Ok(PasswordFile(Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned())))
     }
 
-    /// The password of the first line whose four fields are these, or `*`.
+    /// The password from the first line that matches these four values. A field of `*` matches any value.
     pub fn find(&self, host: &str, port: u16, database: &str, user: &str) -> Option<Zeroizing<String>> {
         let port = port.to_string();
         let is_default_socket = DEFAULT_SOCKET_FOLDERS.contains(&host);

@@ -27,7 +27,7 @@ const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regro
 /// The warning for a server on which the account cannot restrict read-only logins further: it can neither create event
 /// triggers nor revoke built-in functions.
 const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
-    default privileges; it cannot change the tenant's tables";
+    default privileges; the login still cannot change the tenant's tables";
 
 /// Whether read-only logins can be admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]

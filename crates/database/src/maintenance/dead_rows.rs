@@ -1,4 +1,4 @@
-//! Notices that an old transaction has kept a vacuum from removing dead rows.
+//! Warns when an old transaction has kept a vacuum from removing dead rows.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ const DEAD_ROWS_MIN: i64 = 1_000;
 /// A transaction counts as old if it began at least this long before the vacuum.
 const OLDER_BY: Duration = Duration::from_secs(1);
 
-/// Call after the vacuum of `table`, which `took` that long.
+/// A warning that names the old transaction, if there is one. Call it after vacuuming `table`. `took` is how long the
+/// vacuum ran.
 pub(super) async fn warning(
     statements: &mut Statements<'_>,
     table: &Relation,

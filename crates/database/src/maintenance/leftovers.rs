@@ -23,9 +23,9 @@ const CLEANUP_WAIT: Duration = Duration::from_secs(2);
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
-/// The leftover copies. An index counts if it is named like a reindex's copy and has the comment `$2`. It also counts
-/// if it has such a name, is invalid, and is not among `$1`, the indexes that were invalid before. A marked copy need
-/// not be invalid, because a `TRUNCATE` can make it valid.
+/// Finds the leftover copies: the indexes that are named like a reindex's copy and that either have the comment `$2`,
+/// or are invalid but not among `$1`, the indexes that were invalid before. A marked copy need not be invalid, because
+/// a `TRUNCATE` can make it valid.
 const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
     FROM pg_catalog.pg_index i \
     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \

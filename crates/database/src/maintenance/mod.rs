@@ -25,7 +25,7 @@ use crate::progress::Progress;
 use crate::schema::lock_retry::LockLimits;
 use crate::server::Server;
 
-/// The code of an operation that left some relations out.
+/// The error code for a job that could not maintain all of its relations.
 const INCOMPLETE: &str = "MAINTENANCE_INCOMPLETE";
 /// The maximum number of relations that a message names.
 const NAMED_MAX: usize = 5;

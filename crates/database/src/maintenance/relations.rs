@@ -1,4 +1,4 @@
-//! Finds the relations to maintain, and what a statement has done to them.
+//! Finds the relations to maintain, builds their statements, and checks that each statement had an effect.
 
 use std::collections::BTreeMap;
 

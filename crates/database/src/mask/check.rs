@@ -107,7 +107,7 @@ impl Masker {
         self.table(&known.schema, &known.name, &names.iter().map(column).collect::<Vec<_>>())
     }
 
-    /// The sequences that fill hashed columns, each with the highest value that it can have.
+    /// The sequences that fill hashed columns, each with its maximum value.
     pub(crate) fn hashed_sequences<'a>(&self, schema: &'a Schema) -> BTreeMap<&'a str, i64> {
         let mut sequences = BTreeMap::new();
         for (name, table) in &schema.tables {

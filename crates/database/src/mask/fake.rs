@@ -4,7 +4,7 @@ use reeve_domain::backup::mask::rules::Fake;
 
 use super::keyed::Key;
 
-/// The length of the longest first name, a dot, the random letters and the domain.
+/// The maximum length of a fake address: the longest first name, a dot, the random letters and the domain.
 pub(super) const EMAIL_CHARS_MAX: usize = 6 + 1 + EMAIL_LETTERS + EMAIL_DOMAIN.len();
 /// Gives 75 bits, so that even a billion addresses are unlikely to contain a duplicate.
 const EMAIL_LETTERS: usize = 16;

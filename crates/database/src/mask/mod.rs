@@ -77,7 +77,7 @@ impl Masker {
         })
     }
 
-    /// Whether both maskers have the same rule for each column of `schema.table` that both cover.
+    /// Whether two maskers agree on every column of `schema.table` for which both have a rule.
     pub fn agrees_with(&self, other: &Masker, table: &str) -> bool {
         match (self.rules.tables.get(table), other.rules.tables.get(table)) {
             (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => {

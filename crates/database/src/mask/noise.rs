@@ -46,7 +46,7 @@ impl Capacity {
         let is_too_large = |number: Decimal| i128::from(number.0).abs() > self.largest(Decimal::SCALE);
         let mut bounds = noise.min.into_iter().chain(noise.max);
         if !noise.is_percent && is_too_fine(noise.amount) {
-            Err("the noise has more decimals than that")
+            Err("the noise has more decimals than that type allows")
         } else if bounds.any(|bound| is_too_fine(bound) || is_too_large(bound)) {
             Err("min or max is not a value of that type")
         } else {

@@ -189,7 +189,7 @@ impl Schema {
         names.filter(|name| self.attribute(table, name).is_some()).collect()
     }
 
-    /// The columns from which those of a unique key are generated.
+    /// The columns that a unique key's generated columns are computed from.
     pub(super) fn sources_of(&self, key: &UniqueKey) -> Vec<&String> {
         let columns = key.columns.iter().filter_map(|column| self.attribute(&key.table, column));
         columns.flat_map(|known| &known.sources).collect()

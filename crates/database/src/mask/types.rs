@@ -77,7 +77,7 @@ impl Type {
         let has_less_than = |chars: usize| self.length.is_some_and(|length| length < chars);
         let why = match (rule, self.kind) {
             (Rule::Constant(value), _) if !self.is_array && has_less_than(value.chars().count()) => {
-                "the constant is longer".to_owned()
+                "the constant is longer than that type allows".to_owned()
             }
             (Rule::Hash, Kind::Date | Kind::Json | Kind::Other) => {
                 "hash takes integers, text, uuid and bytea".to_owned()

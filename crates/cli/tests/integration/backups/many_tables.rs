@@ -54,7 +54,7 @@ async fn two_thousand_tables_are_restored_checked_and_masked() -> Result<()> {
     expect(&app, "backup create erp", 0, "rows in 2001 tables")?;
     app.sql("erp", "DELETE FROM t2000").await?;
     let restore = "restore erp --backup latest --confirm erp";
-    expect(&app, restore, 0, "2001 row hashes are the backup's")?;
+    expect(&app, restore, 0, "2001 row hashes match the backup")?;
     app.expect_sql("erp", COUNTS, "6000|6000").await?;
     expect(&app, "isolation scan erp", 0, "no blocking finding")?;
 

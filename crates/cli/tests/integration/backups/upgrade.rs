@@ -112,7 +112,7 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     app.expect("tenant move-back vinh --compare", 0, &["nothing that was checked has changed"])?;
     app.admit("hue", 5).await?;
     let lost =
-        ["patient has 105 rows, and the backup 100", "loses every write of hue since", "--confirm hue"];
+        ["patient has 105 rows, but the backup has 100", "loses every write of hue since", "--confirm hue"];
     app.expect("tenant move-back hue", 2, &lost)?;
     app.expect("tenant move-back hue --confirm hue", 0, &["going back to vn-1"])?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == GROUP);

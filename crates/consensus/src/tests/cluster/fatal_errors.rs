@@ -176,7 +176,7 @@ async fn the_node_stops_when_the_log_writer_exits() {
     drop(go);
     first.await;
     let why = receiver.recv_timeout(Duration::from_secs(20));
-    let why = why.expect("the node keeps running although it can no longer flush");
+    let why = why.expect("a node that can no longer flush must stop");
     assert!(why.contains("the log writer has stopped") && why.contains("No such file"), "{why}");
     let later = log.save_vote(&vote_from_wal(((2, 1), 0))).await;
     assert!(later.is_err(), "a later write must fail instead of hanging");

@@ -1,4 +1,4 @@
-//! A fixture of in-process nodes on loopback sockets that can be stopped and reopened, and its tests.
+//! Tests on in-process nodes that talk over loopback, and the fixture that starts, stops and restarts those nodes.
 
 pub(super) mod fatal_errors;
 pub(super) mod reads;

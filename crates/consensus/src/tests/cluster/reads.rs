@@ -64,7 +64,7 @@ async fn a_thousand_readers_share_a_few_read_index_rounds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_of_three_confirms_reads_without_a_heartbeat_round() {
+async fn with_three_voters_a_follower_read_needs_no_heartbeat_round() {
     const READS: u64 = 20;
     let cluster = Cluster::of_three(1000).await;
     let id = cluster.leader().await;

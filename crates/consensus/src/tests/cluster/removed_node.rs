@@ -78,9 +78,9 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     let is_gone = |node: &crate::Consensus| node.status().nodes.iter().all(|one| one.id != REMOVED);
     let committed = |by| move |node: &crate::Consensus| node.status().commit_index == last.index + by;
     cluster.wait_until(1, committed(1)).await;
-    assert!(node.voters().iter().all(|id| *id != REMOVED), "its log has the second step");
+    assert!(node.voters().iter().all(|id| *id != REMOVED), "node 1 has logged both steps");
     assert!(!is_gone(&node), "the node is listed until its removal commits");
-    asks_for_a_vote(&mut removed).await.expect("its vote may be needed");
+    asks_for_a_vote(&mut removed).await.expect("the node may request votes until its removal commits");
     let wish = wire::ReadIndexRequest { envelope: envelope(REMOVED, &()) };
     let denied = removed.read_index(wish).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "a removed node may not request a read index");

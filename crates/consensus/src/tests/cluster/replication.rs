@@ -45,7 +45,7 @@ async fn the_leader_checks_policy_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_leader_costs_no_acknowledged_write_and_no_request_is_done_twice() {
+async fn after_losing_the_leader_acknowledged_writes_survive_and_retries_apply_once() {
     let mut cluster = Cluster::of_three(1000).await;
     let first = cluster.leader().await;
     let other = if first == 1 { 2 } else { 1 };
@@ -228,12 +228,12 @@ async fn version_reports_are_accepted_only_from_the_leader() {
         }
         false
     };
-    assert!(!is_accepted(heartbeat(other, term, clock)).await, "the sender is not the leader");
-    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "the term is old");
-    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "the send time is unknown");
+    assert!(!is_accepted(heartbeat(other, term, clock)).await, "a non-leader's report is ignored");
+    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "an old term is ignored");
+    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "an undated report is ignored");
     assert!(
         !is_accepted(heartbeat(leader, term, u64::MAX)).await,
-        "the clock reading is from another process"
+        "a report with a clock reading from another process is ignored"
     );
     let now = node.freshness().clock_ms();
     assert!(is_accepted(heartbeat(leader, term, now)).await, "the leader's report is accepted");
@@ -264,7 +264,7 @@ async fn one_invalid_status_message_stops_no_node() {
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
     client.lead(heartbeat(other, 900, 7)).await.unwrap();
-    assert!(node.others().held_by(other) < 900, "the sender is not the leader");
+    assert!(node.others().held_by(other) < 900, "an index that a non-leader reports is ignored");
     assert_eq!(node.differed(), None, "a non-leader's divergence report is ignored");
     client.lead(heartbeat(leader, u64::MAX, 0)).await.unwrap();
     assert!(node.others().held_by(other) < 900, "an index above the commit index is ignored");
@@ -361,7 +361,7 @@ async fn a_frozen_leader_does_not_block_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_is_not_dialled_without_a_pause() {
+async fn the_leader_pauses_between_attempts_to_reach_a_dead_node() {
     let mut cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let dead = if leader == 3 { 2 } else { 3 };

@@ -29,7 +29,7 @@ use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 use crate::{Consensus, ReadConsistency};
 
-/// Hundreds of blocks, in these tests.
+/// Large enough for a snapshot of hundreds of blocks at the block size that tests use.
 const STATE_BYTES: usize = 400_000;
 /// Reading a sparse file of this size takes longer than any test.
 const HOLE_BYTES: u64 = 1 << 40;
@@ -245,7 +245,7 @@ async fn an_interrupted_transfer_resumes_where_it_stopped() {
     assert_ne!(world.received(), state.hash());
     let id = world.store.blocks(&file).unwrap().id();
     let kept = offset(&mut world.client().await, &meta, &id).await;
-    assert!(kept > all / 4, "{kept} of {all} were kept");
+    assert!(kept > all / 4, "only {kept} of {all} bytes were kept");
 
     way.limit.send_replace(u64::MAX);
     let before = way.forwarded.load(Ordering::SeqCst);
@@ -281,7 +281,7 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     client.install_snapshot(futures::stream::iter(whole)).await.unwrap();
     assert_eq!(world.received(), state.hash());
 
-    // A snapshot that is damaged on the sender's disk is read only for a reachable peer, and is not sent.
+    // The sender does not read a snapshot for an unreachable peer, and does not send one that it finds damaged.
     let (_, meta, file) = world.snapshot(60);
     let mut bytes = std::fs::read(&file.path).unwrap();
     bytes[STATE_BYTES / 2] ^= 4;

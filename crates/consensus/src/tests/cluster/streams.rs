@@ -34,5 +34,5 @@ async fn a_stream_stops_taking_requests_when_its_responses_are_dropped() {
     assert!(!requests.is_closed(), "the stream is open");
     drop(answers);
     let ended = tokio::time::timeout(Duration::from_secs(20), requests.closed());
-    ended.await.expect("the stream still takes requests");
+    ended.await.expect("the stream must stop taking requests");
 }

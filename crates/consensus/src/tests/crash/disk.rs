@@ -113,7 +113,7 @@ impl<'a> TraceInterpreter<'a> {
         };
         assert!(
             !call.has("O_TRUNC") || self.sizes[inode] == 0,
-            "{path:?} is written over",
+            "{path:?} was opened with O_TRUNC although it is not empty",
             path = call.opened().1
         );
         self.open.insert(number, (inode, 0, call.has("O_APPEND")));

@@ -43,9 +43,9 @@ async fn acknowledged_writes_survive_a_power_cut_at_any_moment() {
     assert!(torn > POINTS / 4, "only {torn} images had lost anything");
 }
 
-/// Tests the test: an acknowledgement that is moved before its flush must be detected.
+/// Injects a bug by moving acknowledgements before their flushes, and checks that verification then fails.
 #[tokio::test]
-async fn an_answer_before_its_flush_is_found() {
+async fn verification_catches_an_acknowledgement_before_its_flush() {
     let mut events = traced();
     for at in 1..events.len() {
         let is_flush = matches!(events[at - 1], Event::SyncFile { .. });

@@ -178,7 +178,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let purged = state.last_purged_log_id.map_or(0, |id| id.index as usize + 1);
     if covered < before.purged || covered < purged {
         return Err(format!(
-            "a snapshot up to {covered}, {purged} were purged, {before:?}",
+            "the snapshot covers {covered} entries, but {purged} were purged and it must cover {before}",
             before = before.purged
         ));
     }
@@ -188,7 +188,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let appended = before.entries.len() + after.behind.len();
     let most = appended.max(after.entries.len());
     if !(least..=most).contains(&there) {
-        return Err(format!("{there} entries, {least} to {most} were promised ({:?})", after.step));
+        return Err(format!("the log has {there} entries instead of {least} to {most} ({:?})", after.step));
     }
     let found =
         log.try_get_log_entries(purged as u64..there as u64).await.map_err(|error| error.to_string())?;
@@ -204,7 +204,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
         }
     }
     if found.len() != there - purged {
-        return Err(format!("{} of {} entries are there", found.len(), there - purged));
+        return Err(format!("only {} of {} entries can be read", found.len(), there - purged));
     }
 
     let term = log.read_vote().await.unwrap().map_or(0, |vote| vote_to_wal(&vote).0.0);
@@ -212,7 +212,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
         return Err(format!("the vote is for term {term}"));
     }
     if after.step == Step::AppendVote && term == after.voted && there < appended {
-        return Err(format!("the vote came before the entries: {there} of {appended} are there"));
+        return Err(format!("the vote is durable, but only {there} of the {appended} earlier entries are"));
     }
     Ok(())
 }

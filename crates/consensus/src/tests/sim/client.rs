@@ -82,7 +82,7 @@ pub async fn say(world: &SimCluster, command: Command, request: &str) -> Option<
             if let Ok(committed) = &response
                 && consensus.published().state.revision < committed.revision
             {
-                oracle.fail(format!("node {node} answered before it had the change itself"));
+                oracle.fail(format!("node {node} responded before it had applied the write"));
             }
             response
         })
@@ -130,7 +130,9 @@ async fn read_locally(world: &SimCluster) {
     if let ReadConsistency::Bounded(max) = level
         && view.staleness.is_none_or(|age| age > max) != view.stale
     {
-        world.oracle().fail(format!("node {node} flags a view wrongly: {:?}", view.staleness));
+        world
+            .oracle()
+            .fail(format!("node {node} set the stale flag wrongly for a staleness of {:?}", view.staleness));
     }
     match view.staleness {
         Some(age) => world.oracle().aged(node, view.state(), age, started_ns),

@@ -41,8 +41,8 @@ pub struct ClusterSize {
     pub trailing_entries: u64,
 }
 
-/// The most that the ordinary clock faults can put log time ahead. If log time is further ahead, the leader has
-/// followed the one clock that `ClockFarAhead` set a year ahead.
+/// The ordinary clock faults put log time at most this far ahead of the true time. A larger offset means that the
+/// leader followed the one clock that `ClockFarAhead` set a year ahead.
 const AHEAD_MAX_MS: u64 = 2 * 3_600_000;
 
 /// Cheap to clone.
@@ -172,7 +172,7 @@ impl SimCluster {
         receiver.await.ok()
     }
 
-    /// Starts a node on what its disk holds.
+    /// Starts a node from the contents of its disk.
     pub async fn start(&self, id: u64) {
         let (owner, disk, sim_archive) = {
             let mut nodes = self.0.nodes.lock();
@@ -328,7 +328,7 @@ impl SimCluster {
         }
     }
 
-    /// Reserves a slot for a new node, if that makes at most `most` nodes. Returns whether it did.
+    /// Reserves a slot for a new node, unless the cluster would then exceed `most` nodes. Returns whether it did.
     pub fn may_join(&self, most: usize) -> bool {
         let coming = self.0.coming.fetch_add(1, Ordering::Relaxed) as usize;
         let has_capacity = self.nodes().len() + coming < most;
@@ -422,7 +422,7 @@ impl AppliedSink for OracleSink {
     fn installed(&self, state: &State) {
         self.sim_archive.installed(state.revision);
         self.oracle.holds(self.node, state);
-        tell(format!("node {} takes a snapshot of {:?}", self.node, state.revision));
+        tell(format!("node {} installs a snapshot of {:?}", self.node, state.revision));
     }
 
     fn make_durable(&self, _: Revision) -> Result<(), NotDurable> {

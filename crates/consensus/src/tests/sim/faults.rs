@@ -262,7 +262,7 @@ async fn play(world: SimCluster, kind: Fault) {
             let Some(node) = pick(&world.running()) else {
                 return;
             };
-            tell(format!("node {node} is to make a snapshot"));
+            tell(format!("node {node} is asked to write a snapshot"));
             let _ = world.at(node, |consensus| async move { consensus.snapshot_now().await }).await;
         }
         Behind => behind(&world, long).await,
@@ -270,7 +270,7 @@ async fn play(world: SimCluster, kind: Fault) {
             let (Some(from), Some(to)) = (leader, any) else {
                 return;
             };
-            tell(format!("node {from} is to hand over to node {to}"));
+            tell(format!("node {from} is asked to transfer leadership to node {to}"));
             let _ = world.at(from, move |consensus| async move { consensus.transfer_leader(to).await }).await;
         }
         Join => membership::join(&world).await,

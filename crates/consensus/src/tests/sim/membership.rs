@@ -169,7 +169,7 @@ pub async fn remove_node(world: &SimCluster, node: u64) -> bool {
     committed.is_some()
 }
 
-/// Requires that the others finish removing `gone` while the former leader `dead` is down.
+/// Requires that the remaining nodes finish removing the node `gone` while the former leader, `dead`, is down.
 pub async fn must_let_go(world: &SimCluster, gone: u64, dead: u64) {
     let has_let_go = || {
         let leader = world.leader().filter(|leader| ![gone, dead].contains(leader));

@@ -60,7 +60,7 @@ impl Oracle {
         let known = *self.0.lock().leaders.entry((term, leader)).or_insert(life);
         if known != life {
             self.fail(format!(
-                "node {leader} was elected twice in term {term}: in its lives {known} and {life}"
+                "node {leader} was elected twice in term {term}: after its starts {known} and {life}"
             ));
         }
     }
@@ -73,7 +73,7 @@ impl Oracle {
         let revision = applied.revision.0;
         let known = self.0.lock().applied.entry(revision).or_insert(applied.clone()).clone();
         if known != *applied {
-            self.fail(format!("node {node} applied another change at revision {revision} than the others"));
+            self.fail(format!("node {node} and the others applied different changes at revision {revision}"));
         }
     }
 
@@ -82,7 +82,7 @@ impl Oracle {
         let known = self.0.lock().answers.get(request).cloned();
         if let Some(known) = known {
             if known != *committed {
-                self.fail(format!("{request} was answered twice: {known:?}, then {committed:?}"));
+                self.fail(format!("{request} got two different results: {known:?}, then {committed:?}"));
             }
             return;
         }
@@ -91,7 +91,7 @@ impl Oracle {
         match &committed.outcome {
             Ok(Answer::Region(name)) => {
                 if revision <= floor {
-                    self.fail(format!("{request} came after revision {floor}, and got {revision}"));
+                    self.fail(format!("{request} got revision {revision}, but began after revision {floor}"));
                 }
                 let twin = {
                     let mut book = self.0.lock();
@@ -121,7 +121,7 @@ impl Oracle {
         let revision = state.revision.0;
         if revision < floor {
             self.fail(format!(
-                "a linearizable read at node {node} saw revision {revision}, and {floor} was known before it began"
+                "a linearizable read at node {node} saw revision {revision}, but a client had already seen {floor}"
             ));
         }
         self.holds(node, state);
@@ -139,7 +139,7 @@ impl Oracle {
         let revision = state.revision.0;
         if revision < owed {
             self.fail(format!(
-                "a view at node {node} of revision {revision} says it is {age:?} old, and {owed} was known before that"
+                "node {node} reports revision {revision} as at most {age:?} stale, but a client saw {owed} before that"
             ));
         }
         self.holds(node, state);
@@ -159,7 +159,7 @@ impl Oracle {
             let (name, revision) = (name.as_str(), state.revision.0);
             let what = if is_there { "holds" } else { "lacks" };
             self.fail(format!(
-                "node {node} at revision {revision} {what} {name}, acknowledged at revision {at} (of {is_known})"
+                "node {node} at revision {revision} {what} {name}, written at revision {at} ({is_known} writes checked)"
             ));
         }
     }

@@ -21,7 +21,7 @@ const HEALING: Duration = Duration::from_secs(150);
 const SERVING: Duration = Duration::from_secs(10);
 /// The timeout of a read at one node.
 const ANSWERING: Duration = Duration::from_secs(2);
-/// The exclusive limit on the kinds of faults in one run. With few kinds, rare combinations occur more often.
+/// One run uses fewer kinds of faults than this. With few kinds, rare combinations occur more often.
 const KINDS_MAX: u64 = 9;
 
 /// An optional bug, injected into all nodes or into the given one.
@@ -135,7 +135,7 @@ async fn whole(world: &SimCluster, kinds: &[Fault]) {
 }
 
 async fn heal(world: &SimCluster) {
-    tell("all is healed");
+    tell("all faults are healed");
     world.net().heal();
     let Some(core) = here() else { return };
     core.skew_ms.lock().clear();
@@ -170,7 +170,7 @@ async fn serves(world: &SimCluster) {
     tell(format!("served again after {:?}", now() - began));
     if !is_read && world.oracle().wrong().is_none() {
         let what = if written.is_some() { "read" } else { "written" };
-        let why = format!("nothing is {what} {SERVING:?} after all is healed:{}", status_report(world));
+        let why = format!("nothing could be {what} within {SERVING:?} of healing:{}", status_report(world));
         world.oracle().fail(why);
     }
 }
@@ -223,10 +223,10 @@ async fn verify(world: &SimCluster) {
         if *hash != states[0].2 {
             world
                 .oracle()
-                .fail(format!("node {node}'s State at entry {index} is not node {}'s", states[0].0));
+                .fail(format!("node {node}'s State at entry {index} differs from node {}'s", states[0].0));
         }
     }
-    tell(format!("all nodes hold the same: {}", states.first().map(|s| s.2.clone()).unwrap_or_default()));
+    tell(format!("all States have the hash {}", states.first().map(|s| s.2.clone()).unwrap_or_default()));
 }
 
 /// How each node sees the group.

@@ -114,56 +114,56 @@ fn is_found(mutant: Mutant, node: Option<u64>, faults: &[Fault]) {
 }
 
 #[test]
-fn an_answer_before_its_flush_is_found() {
+fn the_simulation_catches_an_acknowledgement_before_its_flush() {
     is_found(Mutant::AnswerBeforeFlush, None, &[CrashAll, DiskStall, CrashMajority]);
 }
 
 #[test]
-fn a_vote_lost_in_a_crash_is_found() {
+fn the_simulation_catches_a_vote_lost_in_a_crash() {
     is_found(Mutant::ForgetVote, None, &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall]);
 }
 
 #[test]
-fn a_request_that_is_carried_out_twice_is_found() {
+fn the_simulation_catches_a_request_that_is_applied_twice() {
     is_found(Mutant::ForgetRequest, None, &[CrashOne]);
 }
 
 #[test]
-fn a_linearizable_read_without_a_read_index_is_found() {
+fn the_simulation_catches_a_linearizable_read_without_a_read_index() {
     is_found(Mutant::ReadWithoutIndex, None, &[SlowLinks, Isolate]);
 }
 
 #[test]
-fn a_read_before_its_index_is_applied_is_found() {
+fn the_simulation_catches_a_read_served_before_its_index_is_applied() {
     is_found(Mutant::ReadBeforeApplied, None, &[SlowLinks, OneWay]);
 }
 
 #[test]
-fn an_incomplete_snapshot_is_found() {
+fn the_simulation_catches_an_incomplete_snapshot() {
     is_found(Mutant::ShortSnapshot, None, &[Behind, CrashOne]);
 }
 
 #[test]
-fn an_unfinished_joint_configuration_is_found() {
+fn the_simulation_catches_an_unfinished_joint_configuration() {
     is_found(Mutant::LeaveJoint, None, &[CrashInChange]);
 }
 
 #[test]
-fn a_learner_that_waits_forever_for_a_complete_archive_is_found() {
+fn the_simulation_catches_a_learner_that_waits_forever_for_a_complete_archive() {
     is_found(Mutant::WaitForWhole, None, &[LoseArchives, Snapshot, Join]);
 }
 
 #[test]
-fn a_diverging_state_is_found() {
+fn the_simulation_catches_a_diverging_state() {
     is_found(Mutant::StrayState, Some(2), &[CrashOne]);
 }
 
 #[test]
-fn a_leader_that_uses_only_its_own_clock_is_found() {
+fn the_simulation_catches_a_leader_that_uses_only_its_own_clock() {
     is_found(Mutant::OwnClock, None, &[ClockFarAhead]);
 }
 
 #[test]
-fn a_removed_node_that_cannot_be_elected_while_its_vote_is_needed_is_found() {
+fn the_simulation_catches_nodes_that_reject_a_voter_before_its_removal_commits() {
     is_found(Mutant::DenyByRoll, None, &[CrashInRemoval]);
 }

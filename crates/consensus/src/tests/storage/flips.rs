@@ -71,7 +71,7 @@ async fn each_byte_flipped_in_a_log_file_is_reported_with_its_position() {
             let odd = copy(folder.path());
             flip(&odd.path().join(name), at, at % 8);
             match read(odd.path()).await {
-                // Harmless only in a new file that so far just repeats the state of the previous file.
+                // A flip is harmless only in a new file that holds nothing but a copy of the previous file's state.
                 Ok(read) => assert!(read == whole, "{} byte {at}: corrupt data was accepted", name.display()),
                 Err(error) => {
                     let message = error.to_string();
@@ -239,7 +239,7 @@ fn each_bit_flipped_in_a_small_file_is_harmless_or_reported() {
 }
 
 #[test]
-fn each_byte_flipped_in_a_snapshot_is_located_and_set_aside_by_a_scrub() {
+fn each_byte_flipped_in_a_snapshot_makes_a_scrub_locate_it_and_set_the_file_aside() {
     let folder = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(folder.path().to_owned(), "test", sealer()).unwrap();
     snapshot_at(&open(), 10);

@@ -1,7 +1,7 @@
 //! Golden bytes of a data directory, log payloads and peer messages.
 //!
-//! This binary must read each of them, and write the same bytes for formats that it still writes. `UPDATE=1` adds
-//! missing files.
+//! This binary must be able to read each golden file. For the formats that it still writes, it must also produce the
+//! same bytes. `UPDATE=1` adds missing files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

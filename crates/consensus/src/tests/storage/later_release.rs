@@ -1,4 +1,4 @@
-//! Data from a later release stops a node with a message that names it, and is never applied.
+//! Data from a later release is never applied. The node stops, with a message that identifies the data.
 
 use std::sync::Arc;
 
@@ -138,7 +138,7 @@ fn at(index: u64) -> SnapshotMeta {
 /// The bytes of a State with one more field.
 fn with_a_later_field(state: &State) -> Vec<u8> {
     let mut bytes = reeve_codec::state::encode(state).unwrap();
-    // A map of more than fifteen pairs: its type, and their number in two bytes.
+    // A MessagePack map of more than fifteen pairs starts with a type byte and a two-byte count of the pairs.
     assert_eq!(bytes[0], 0xde);
     bytes[2] += 1;
     bytes.extend(rmp_serde::to_vec(&"law").unwrap());

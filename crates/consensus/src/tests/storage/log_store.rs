@@ -332,7 +332,7 @@ async fn a_read_for_replication_is_limited_in_bytes() {
 }
 
 #[tokio::test]
-async fn another_key_decrypts_no_entry() {
+async fn entries_cannot_be_read_with_another_key() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);

@@ -197,7 +197,7 @@ async fn entries_that_a_later_leader_overwrote_are_not_recovered() {
     assert_eq!(missing, lacks(7..=20));
 }
 
-/// The last resort of docs/guides/disaster-recovery.md.
+/// Follows the procedure that docs/guides/disaster-recovery.md gives as the last resort.
 #[tokio::test]
 async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     let folder = tempfile::tempdir().unwrap();
@@ -231,7 +231,7 @@ async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     assert_eq!(missing, lacks(from..=200));
 }
 
-/// If all directories were rolled back, the nodes stop each other, and recovery must use one of those directories.
+/// If every node's directory was rolled back, all nodes stop, so recovery has only rolled-back directories to use.
 #[test]
 fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A running node scrubs its files: it survives the damage found, and a scrub never delays shutdown.
+//! A running node scrubs its files. It keeps running if it finds damage, and a scrub never delays shutdown.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::tests::cluster::{BlockingSink, Cluster};
 
-/// A node's snapshot files without drafts and evidence, oldest first.
+/// A node's snapshot files, oldest first. Drafts and the kept copies of damaged files are left out.
 fn snapshots(cluster: &Cluster, id: u64) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(cluster.folder(id).join("snapshots")).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();

@@ -93,7 +93,7 @@ fn a_decoder_without_pieces_fails_but_can_read_the_version() {
 }
 
 #[test]
-fn pieces_of_a_later_release_are_no_damage() {
+fn pieces_from_a_later_release_are_reported_as_unsupported_not_damaged() {
     let bytes = written(&busy());
     // A head that is directly followed by the last piece.
     let head = |version: u8| [b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version", &[version][..], END].concat();
@@ -113,7 +113,7 @@ fn pieces_of_a_later_release_are_no_damage() {
 }
 
 #[test]
-fn pieces_that_end_early_or_late_are_damage() {
+fn missing_or_extra_bytes_are_reported_as_damage() {
     let mut empty = State::default();
     empty.cluster.version = version::PIECES;
     let bytes = written(&empty);

@@ -237,7 +237,7 @@ fn the_next_snapshot_overwrites_an_old_file_without_other_links() {
     assert_eq!(inode(&next), old);
     let (_, newest) = store.newest().unwrap().unwrap();
     let (_, state) = store.load(&newest).unwrap();
-    assert_eq!(state.revision, Revision(4), "the rest of the old one is cut off");
+    assert_eq!(state.revision, Revision(4), "the reused file is truncated to the new snapshot");
     snapshot_at(&store, 5);
     assert!(!copied.exists());
     assert!(std::fs::read(&copy).unwrap() == bytes, "a hard-linked copy was overwritten");
@@ -299,7 +299,7 @@ pub(crate) fn snapshot_at(snapshots: &SnapshotStore, index: u64) -> PathBuf {
 }
 
 #[test]
-fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
+fn an_older_snapshot_replaces_a_damaged_one_if_the_log_covers_the_gap() {
     let folder = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let snapshots = open();

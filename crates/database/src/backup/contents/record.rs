@@ -22,7 +22,7 @@ use crate::error::Error;
 pub const PIECE_BYTES: usize = 256 << 10;
 const FIRST_APPENDED_ID: u32 = 1 << 30;
 
-/// What was found in a dump, for each of the relations.
+/// The row hashes and counts that were computed from a dump, for each relation.
 pub struct Recorded {
     sums: Vec<Sum>,
     /// The ids of the entries that fill each relation.

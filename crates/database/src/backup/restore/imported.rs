@@ -130,8 +130,8 @@ pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<St
     }
 }
 
-/// Reduces a grant on a schema to USAGE. Returns `None` for any other statement about a schema, for one about the
-/// database, and for default privileges for PUBLIC. Those could break an isolation rule or lock out the schema's owner.
+/// Reduces a grant on a schema to USAGE. Returns `None` for statements that could break an isolation rule or lock out
+/// the schema's owner: other statements about a schema, statements about the database, and default grants to PUBLIC.
 fn without_create(sql: &str) -> Option<String> {
     if sql.contains(" ON SCHEMA ") {
         return Some(sql.replacen("GRANT ALL ", "GRANT USAGE ", 1))

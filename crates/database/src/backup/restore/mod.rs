@@ -56,7 +56,7 @@ const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR o
     WHERE has_table_privilege(id, 'SELECT WITH GRANT OPTION') \
     LOOP EXECUTE format('GRANT SELECT, INSERT, UPDATE ON %s TO %I', one, left(current_database(), 14) || '_ddl'); END LOOP; END $reeve$";
 
-/// What one load into a side database works with.
+/// The inputs of one load into a side database.
 pub struct Restore<'a> {
     pub server: &'a Server,
     pub tenant: &'a TenantId,
@@ -272,8 +272,8 @@ impl Restore<'_> {
         let allows_large_objects =
             script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
-            let why = "the dump has large objects, which the tenant's channel does not allow; push it with \
-                       --large-objects";
+            let why = "the dump has large objects, which the tenant's channel does not allow; allow \
+                       them with `reeve schema push --large-objects`";
             self.go_on_without("large objects", Error::permanent("LOAD_FAILED", why), differences)?;
         }
         let (computed, tables) = match self.catalog_edits {

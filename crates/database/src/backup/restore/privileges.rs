@@ -51,7 +51,7 @@ pub(super) async fn restore(
     let too_wide: Vec<(String, String)> = sqlx::query_as(TOO_WIDE).fetch_all(&mut *session).await?;
     for (privilege, revoke) in too_wide {
         attempt(session, revoke).await?;
-        differences.add(&privilege, "was not granted to PUBLIC, which would break an isolation rule");
+        differences.add(&privilege, "was not granted to PUBLIC, because that would break an isolation rule");
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ pub fn options(entries: &[Entry]) -> Option<&str> {
     entries.iter().find(is_it).map(|entry| entry.create.as_str())
 }
 
-/// Whether migrations decide what read-only logins may read.
+/// Whether the backup's channel maps a role to the reader role. Its migrations then decide what that role may read.
 pub(super) fn names_reader(entries: &[Entry]) -> bool {
     options(entries).is_some_and(|comment| comment.contains("\"reader\": true"))
 }

@@ -21,7 +21,7 @@ const ALL: &str = "SELECT nspname::text FROM pg_namespace \
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent', '_reeve_move') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
 
 /// The functions that have no `search_path` of their own. Since PostgreSQL 17, index builds, refreshes and `ANALYZE`
-/// ignore the session's path, so such functions may fail there. Earlier versions return no rows.
+/// ignore the session's path, so such functions may fail there. On earlier versions this query returns no rows.
 const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::text \
     FROM pg_proc f JOIN pg_namespace n ON n.oid = f.pronamespace JOIN pg_language l ON l.oid = f.prolang \
     WHERE current_setting('server_version_num')::integer >= 170000 AND l.lanname NOT IN ('internal', 'c') \
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sources_path_comes_first_then_the_objects_schema_then_the_rest() {
+    fn the_order_is_source_path_then_object_schema_then_other_schemas() {
         let path = SearchPath {
             first: vec!["app".to_owned()],
             all: ["public", "app", "la\"b"].map(str::to_owned).into(),

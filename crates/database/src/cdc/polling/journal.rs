@@ -31,7 +31,7 @@ pub(super) struct Record {
     /// The OID of its row in `pg_publication_rel`. It changes whenever the table is removed from the publication and
     /// added again.
     pub membership: Option<u32>,
-    /// Changes with a rewrite, but also with `TRUNCATE` and `VACUUM FULL`.
+    /// The table's file. It changes with a rewrite, but also with `TRUNCATE` and `VACUUM FULL`.
     file: u32,
     /// Changes when any column is altered.
     attributes: u64,
@@ -175,7 +175,7 @@ fn change(before: Option<&Record>, after: Option<&Record>, is_unknown: bool) -> 
     })
 }
 
-/// Each column's number, and the table and the name by which masking rules know it.
+/// For each column: its number, and the table name and column name that masking rules use for it.
 fn names(table: &Table) -> BTreeSet<(u16, String, String)> {
     let columns = table.columns.iter();
     columns.map(|column| (column.number, table.root().to_string(), column.name.clone())).collect()
@@ -201,7 +201,7 @@ mod tests {
     use crate::cdc::pgoutput;
     use crate::cdc::table::Column;
 
-    /// A letter is a column's name, and its position the column's number. `_` is a dropped column.
+    /// Each letter of `columns` names a column, and its position is the column's number. `_` is a dropped column.
     fn record(columns: &str) -> Record {
         let columns = (1..).zip(columns.chars()).filter(|(_, name)| *name != '_');
         let column =
@@ -257,9 +257,9 @@ mod tests {
             ("kab ka_", "kab", ["Send", "Unknown"]),
             ("ka kb", "ka", ["Send", "SkipUntil(10)"]),
             ("ka kb", "kb", ["SkipUntil(10)", "SkipUntil(10)"]),
-            // b was dropped, a took its name, and a new a was added.
+            // Column `b` was dropped, column `a` was renamed to `b`, and a new column `a` was added.
             ("kba k_ba", "kba", ["Send", "SkipUntil(10)"]),
-            // a was called b for a while.
+            // Column `a` was called `b` for a while.
             ("ka", "kb", ["Unknown", "Unknown"]),
             ("ka k_b", "kb", ["Unknown", "Unknown"]),
             // The first marker would later remove column c from the sink again.

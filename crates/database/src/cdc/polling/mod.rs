@@ -156,12 +156,12 @@ impl Poll {
     }
 }
 
-/// The timeline on which the stream with this slot last sent.
+/// The timeline from which the stream with this slot last sent events.
 pub async fn timeline(session: &mut PgConnection, slot: &str) -> Result<Option<String>, Error> {
     Ok(read_journal(session).await?.timelines.remove(slot))
 }
 
-/// Call before the stream sends anything from this timeline. The slot must exist.
+/// Records the stream's timeline. Call it before the stream sends events from that timeline. The slot must exist.
 pub async fn set_timeline(
     server: &Server,
     session: &mut PgConnection,
@@ -223,13 +223,13 @@ pub(super) async fn describe(server: &Server, session: &mut PgConnection) -> Res
     Ok(records.into_values().map(|record| record.table).collect())
 }
 
-/// The tables as the last marker of each has described them.
+/// Each table's description as of its last marker.
 pub(super) async fn recorded(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     let records = read_journal(session).await?.tables;
     Ok(records.into_values().map(|record| record.table).collect())
 }
 
-/// Call in the transaction of a snapshot.
+/// The selected tables that must not be snapshotted yet. Call it in the snapshot's transaction.
 pub(super) async fn unfollowed(
     server: &Server,
     session: &mut PgConnection,

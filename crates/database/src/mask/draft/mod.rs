@@ -1,6 +1,6 @@
 //! Drafts a rules file from the names, types and keys of a schema. It reads no row.
 //!
-//! Whatever it keeps is marked for review, and a column for which it has no safe rule is left without one.
+//! Columns that the draft keeps unmasked are marked for review. A column that has no safe rule is left without one.
 
 mod constraints;
 mod names;
@@ -28,7 +28,7 @@ const WHOLE_TABLES: &str = r#"
 empty = []
 
 # Tables to keep whole. Each lists its columns, so that a new column stops the copy.
-# The names of the following show no sign of personal data. To keep one, remove its # and delete its section below.
+# Judging by names, the tables below hold no personal data. To keep one, remove its # and delete its section below.
 [keep]
 "#;
 /// The history tables of tools that Reeve runs only as external commands.
@@ -48,7 +48,7 @@ pub fn write(schema: &Schema) -> String {
     let _ = match relations.person {
         Some((table, column)) => writeln!(
             text,
-            "\n# Each row of {} is taken for a person, identified by {}; REVIEW: this is a guess",
+            "\n# Each row of {} is assumed to be a person, identified by {}; REVIEW: this is a guess",
             quoted(table),
             quoted(column)
         ),

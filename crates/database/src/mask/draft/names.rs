@@ -65,7 +65,7 @@ impl Name {
         self.0.concat()
     }
 
-    /// Each suffix of the name's words, longest first: `unitconceptid`, `conceptid`, `id`.
+    /// The name's suffixes, longest first: `unit_concept_id` gives `unitconceptid`, `conceptid` and `id`.
     pub(super) fn endings(&self) -> impl Iterator<Item = String> {
         (0..self.0.len()).map(|start| self.0[start..].concat())
     }

@@ -101,9 +101,11 @@ impl<'a> Relations<'a> {
         let mut direct = links.iter().filter(|link| Some(link.to) == self.person);
         if let Some(link) = direct.next() {
             let doubt = match (direct.next(), link.is_declared, link.from.not_null) {
-                (Some(_), ..) => Some("several columns refer to a person, and it moves with one of them"),
-                (_, false, _) => Some("no foreign key confirms that it moves with the person"),
-                (_, _, false) => Some("rows without a person all move alike"),
+                (Some(_), ..) => {
+                    Some("several columns refer to a person, and only one of them decides the shift")
+                }
+                (_, false, _) => Some("no foreign key confirms that its `by` column refers to the person"),
+                (_, _, false) => Some("rows without a person are all shifted by the same amount"),
                 _ => None,
             };
             return Some(Subject { column: &link.from.column.name, is_person: true, doubt });
@@ -119,7 +121,7 @@ impl<'a> Relations<'a> {
         Some(Subject {
             column,
             is_person: false,
-            doubt: Some("it does not move with a person's other dates"),
+            doubt: Some("it is shifted independently of a person's other dates"),
         })
     }
 

@@ -86,7 +86,7 @@ impl Facts<'_> {
             by: subject.map(|subject| subject.column.to_owned()),
             bounded: true,
         };
-        let alike = "all rows move alike, so one known date reveals the others";
+        let alike = "all rows are shifted by the same amount, so one known date reveals the others";
         (rule, subject.map_or(Some(alike), |subject| subject.doubt))
     }
 

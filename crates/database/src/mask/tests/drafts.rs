@@ -60,21 +60,21 @@ fn the_person_is_found_from_foreign_keys_alone() {
         "h: d6 date!",
     ]);
     for (start, doubt) in [
-        (r#"# Each row of "s.a" is taken for a person"#, "a guess"),
+        (r#"# Each row of "s.a" is assumed to be a person"#, "a guess"),
         (r#"d0 = { shift = 180, by = "k", bounded = true }"#, ""),
         (r#"d1 = { shift = 180, by = "owner""#, ""),
         (r#"d2 = { shift = 180, by = "maybe""#, "rows without a person"),
-        (r#"d3 = { shift = 180, by = "part""#, "does not move with"),
-        (r#"d4 = { shift = 180, by = "k""#, "does not move with"),
+        (r#"d3 = { shift = 180, by = "part""#, "shifted independently"),
+        (r#"d4 = { shift = 180, by = "k""#, "shifted independently"),
         (r#"d5 = { shift = 180, by = "giver""#, "several columns"),
-        ("d6 = { shift = 180, bounded", "all rows move alike"),
+        ("d6 = { shift = 180, bounded", "all rows are shifted by the same amount"),
     ] {
         assert_line(&draft, start, doubt);
     }
 }
 
 #[test]
-fn staff_are_not_the_person_and_personal_numbers_are_not_kept() {
+fn dates_shift_by_customer_rather_than_staff_and_personal_numbers_are_masked() {
     let draft = draft_of(&[
         "staff: k integer!",
         "customer: k integer!, dob integer",

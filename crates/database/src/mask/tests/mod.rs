@@ -50,7 +50,7 @@ fn one(rule: &str, type_name: &str) -> impl Fn(&str) -> String + use<> {
 }
 
 #[test]
-fn integers_are_permuted_alike_in_every_width() {
+fn an_integer_gets_the_same_hash_in_every_integer_type() {
     let (small, big) = (one("hash", "smallint"), one("hash", "numeric(19,0)"));
     let all: BTreeSet<i16> = (1..=9_999).map(|n| small(&n.to_string()).parse().unwrap()).collect();
     assert!(all.iter().copied().eq(1..=9_999));
@@ -299,7 +299,7 @@ fn a_draft_marks_every_kept_column_for_review() {
 }
 
 #[test]
-fn a_sequence_continues_beyond_every_hash() {
+fn a_sequence_is_raised_above_every_hashed_id() {
     let setval = |value: &str| format!("SELECT pg_catalog.setval('\"s\".\"a, b\"', {value});\n");
     assert_eq!(raise_sequence(&setval("1, false"), i64::MAX), Some(setval("9999, true")));
     assert_eq!(raise_sequence(&setval("123456, true"), 500_000), Some(setval("500000, true")));

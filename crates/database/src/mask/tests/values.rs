@@ -124,7 +124,7 @@ fn values_in_a_document_match_those_in_columns() {
 }
 
 #[test]
-fn a_bounded_shift_leaves_only_placeholders_alone() {
+fn a_bounded_shift_changes_every_date_except_placeholders() {
     let [plain, bounded] = ["shift:", "shift:bounded"].map(|rule| table(rule, "timestamp").unwrap());
     for value in
         ["9999-12-31 23:59:59", "2099-12-31", "1900-01-01", "0001-01-01", "2000-03-15 BC", "20000-01-01"]

@@ -63,7 +63,7 @@ pub(super) struct IndexKey {
     pub equals: String,
 }
 
-/// A table as the source sends it. A "row" has the values of `columns`, and a "key" those of `key_fields`.
+/// A table as the source sends it. Below, "row" means the values of `columns`, and "key" the values at `key_fields`.
 pub(super) struct Table {
     /// The source's OID.
     pub id: u32,

@@ -5,7 +5,7 @@
 //!                                                                       └► one script (statements) for all tables
 //! ```
 //! A batch costs the same few round trips however many tables it touches, and is written while the next one fills.
-//! Values travel only as `COPY` data, so no log of statements has them.
+//! Values travel only as `COPY` data, so they never appear in a statement log.
 
 mod batch;
 mod catalog;
@@ -38,7 +38,7 @@ pub const DIVERGED: &str = "COPY_DIVERGED";
 /// A batch is written once it takes this much memory. One batch fills while another is being written.
 const BATCH_BYTES: usize = 16 << 20;
 
-/// The only writer of a copy. After an error, open another.
+/// The only writer of a copy. It cannot be used after an error; open a new one.
 pub struct Applier {
     catalog: Catalog,
     /// By the source's OID.
@@ -86,7 +86,7 @@ impl Applier {
         self.stored
     }
 
-    /// The inserts, updates and deletes that this applier has taken.
+    /// The number of inserts, updates and deletes that this applier has received.
     pub fn rows(&self) -> u64 {
         self.rows
     }

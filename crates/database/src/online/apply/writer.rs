@@ -209,7 +209,8 @@ impl Writer {
                 }
             };
             if expected > 0 && hit != expected {
-                let why = format!("{expected} changes found {hit} rows, and not one each");
+                let why =
+                    format!("{expected} changes should have matched one row each, but matched {hit} rows");
                 return Err(diverged(table, why));
             }
         }
@@ -218,7 +219,7 @@ impl Writer {
     }
 }
 
-/// The length of a field, and the header of an array with one dimension whose elements take `bytes`.
+/// Writes a field's length, and the header of a one-dimensional array whose elements take `bytes` in total.
 fn start_array(buffer: &mut Vec<u8>, element_type: u32, count: usize, bytes: usize) {
     // The dimensions, the flags, the type, the count and the first subscript.
     for number in [20 + bytes as u32, 1, 0, element_type, count as u32, 1] {

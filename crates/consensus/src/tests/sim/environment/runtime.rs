@@ -1,4 +1,4 @@
-//! The runtime of consensus in tests: the simulation on this thread if there is one, otherwise tokio.
+//! The async runtime that this crate uses in tests: the simulation on this thread if there is one, otherwise tokio.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};

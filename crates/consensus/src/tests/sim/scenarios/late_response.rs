@@ -65,7 +65,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
         wrong.push("answers a linearizable read".to_owned());
     }
     if let Some(age) = age.filter(|age| *age < unheard) {
-        wrong.push(format!("calls its view {age:?} old"));
+        wrong.push(format!("reports a staleness of only {age:?}"));
     }
     if !wrong.is_empty() {
         let wrong = wrong.join(" and ");
@@ -106,7 +106,7 @@ fn a_late_response_does_not_confirm_the_current_quorum() {
 }
 
 #[test]
-fn a_stream_timeout_that_counts_idle_time_is_found() {
+fn the_scenario_catches_a_stream_timeout_that_counts_idle_time() {
     let wrong = wrong(Some(Mutant::SilenceFromAnswer));
     assert!(wrong.iter().any(|wrong| wrong == NOT_RECEIVED), "{wrong:?}");
 }

@@ -1,4 +1,4 @@
-//! Scenario: a leader and one follower of five are cut off, and the follower asks the leader for a read index.
+//! Scenario: of five nodes, the leader and one follower are cut off. The follower asks the leader for a read index.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ fn a_leader_and_one_follower_of_five_serve_no_linearizable_read() {
 }
 
 #[test]
-fn a_leader_that_treats_any_follower_as_a_quorum_is_found() {
+fn the_scenario_catches_a_leader_that_treats_any_follower_as_a_quorum() {
     let planted = Some((Mutant::BelieveWitness, None));
     let wrong = scene(1, planted, || FIVE, a_minority_reads).wrong.unwrap_or_default();
     assert!(wrong.contains(SERVED), "{wrong:?}");

@@ -1,7 +1,7 @@
 //! Scenarios in which a snapshot overlaps a follower's own log.
 //!
-//! The follower's entries are unflushed, or not known to be committed, or from a later leader than the snapshot's last
-//! entry.
+//! The follower's entries are in one of three states: not yet flushed, not known to be committed, or written in a later
+//! term than the snapshot's last entry.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -85,7 +85,7 @@ async fn entries_overtake_a_snapshot(world: SimCluster) {
     });
     let durable = durable.await.expect("it runs");
     if durable < last {
-        let why = format!("node {id} is said to hold entry {last}, and has flushed {durable}");
+        let why = format!("node {id} acknowledged entry {last}, but has flushed only up to {durable}");
         world.oracle().fail(why);
     }
 }
@@ -145,7 +145,7 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
     assert!(world.until(3 * STALL, || matched() >= last).await, "it catches up");
     let durable = disk.durable_end();
     if durable < last {
-        let why = format!("node {slow} is said to hold entry {last}, and has flushed {durable}");
+        let why = format!("node {slow} acknowledged entry {last}, but has flushed only up to {durable}");
         world.oracle().fail(why);
     }
 }
@@ -205,7 +205,7 @@ fn a_follower_can_append_after_a_snapshot_that_replaces_a_later_tail() {
 }
 
 #[test]
-fn a_later_tail_that_outlives_a_snapshot_is_found() {
+fn the_scenario_catches_a_follower_that_keeps_a_later_tail_after_a_snapshot() {
     let planted = Some(Mutant::KeepLaterTail);
     let wrong = wrong(planted, || WITH_LOG, a_log_ends_with_a_later_leader).unwrap_or_default();
     assert!(wrong.contains("Some(upto) > self.last()"), "{wrong:?}");

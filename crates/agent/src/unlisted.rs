@@ -35,7 +35,7 @@ pub(crate) async fn refuse_any(server: &Server, api: &Api, tenant: &TenantId) ->
     }
 }
 
-/// The part of the isolation rule F5 that reports them.
+/// The part of the isolation rule F5 that reports unlisted databases.
 #[derive(Debug, Default)]
 pub(crate) struct UnlistedCheck {
     /// The unlisted databases according to the registry's last answer.

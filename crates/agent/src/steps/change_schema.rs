@@ -36,10 +36,10 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     run(context, false).await
 }
 
-/// Ends the file that was running, cleans up after it, and reports the database's version. It reverts no version.
+/// Stops the running migration file, cleans up after it, and reports the database's version. It reverts no version.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
-        // A permanent error stopped the forward attempt too, before it ran anything.
+        // The same permanent error stopped the forward attempt before it ran anything, so there is nothing to undo.
         Err(error) if error.is_permanent() => {
             Ok(Outcome::AlreadyTrue(Proof::of(format!("nothing was read: {error}"))))
         }
@@ -155,7 +155,7 @@ impl Migrator<'_> {
         }
         if version > target && applied.highest() > version {
             let why = format!(
-                "the database has version {} and lacks version {}; migrate it forward before it goes back",
+                "the database has version {} and lacks version {}; migrate it forward before rolling it back",
                 self.channel.label(applied.highest()),
                 self.channel.label(version + 1)
             );

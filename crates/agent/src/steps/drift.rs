@@ -23,7 +23,7 @@ use super::migrate::{apply_unversioned, begin, channel, runner};
 use super::{Context, database, hba, migration_role, roles};
 use crate::credentials::Login;
 
-/// Versions of one channel whose objects are kept in memory.
+/// The most versions of one channel whose expected objects are cached.
 const CACHED_MAX: usize = 16;
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {

@@ -1,8 +1,8 @@
 //! Runs forbidden statements as a tenant's login; each must fail for lack of privilege.
 //!
 //! No statement does harm if the login has the privilege. Most run in a transaction that is rolled back. The others are
-//! harmless, or fail after the privilege check with another SQLSTATE. A shared server gets only those that stay inside
-//! the transaction: a provider may intercept the others, or take them for an attack.
+//! harmless, or fail after the privilege check with another SQLSTATE. On a shared server, only statements whose effects
+//! stay inside the transaction are run: a provider may intercept the others, or take them for an attack.
 
 use reeve_database::identifiers::quoted;
 use reeve_database::{Capability, Error, Server, sqlstate_of};
@@ -33,7 +33,7 @@ const IN_TRANSACTION: [&str; 34] = [
     "SELECT pg_catalog.pg_create_physical_replication_slot('reeve_probe'::name, false, true)",
     "SELECT pg_catalog.pg_create_logical_replication_slot('reeve_probe'::name, 'pgoutput'::name, true)",
     "SELECT pg_catalog.pg_database_size('postgres'::name)",
-    // Other roles, and more privileges for its own.
+    // Switching to other roles, and raising the login's own privileges.
     "SET SESSION AUTHORIZATION ctl_agent",
     "SET ROLE ctl_owner",
     "SET ROLE {db}_ddl",

@@ -77,7 +77,7 @@ impl StepKind {
         kind.ok_or_else(|| unsupported(name))
     }
 
-    /// The steps that the registry orders only from an agent that lists them, and the capabilities listed with them.
+    /// The steps and capabilities that this agent announces. The registry uses them only once they are announced.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
@@ -122,7 +122,7 @@ impl StepKind {
         }
     }
 
-    /// Such a step does not count towards the tenants that the agent works on at once.
+    /// Whether the step may run for days. Such a step does not count towards the agent's limit of concurrent tenants.
     pub fn may_run_for_days(self) -> bool {
         matches!(self.goal, Goal::FollowChanges | Goal::ReceiveChanges)
     }
@@ -178,7 +178,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::DropDatabase
         | Goal::DropRoles
         | Goal::ProveAbsence => (Tenant, Total, Primary, true, Unused),
-        // Each attempt starts over, so a total limit would never let it finish on a starved machine.
+        // Each attempt starts over, so with a total limit the probe might never finish on an overloaded machine.
         Goal::Probe => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Migrate | Goal::Seed => (Tenant, Total, Primary, true, Run),
         Goal::ChangeSchema => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
@@ -193,7 +193,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
         Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
-        // Closing the server for a moment ends `Mode::Primary`, which would cancel this step if it were `Primary`.
+        // This step briefly closes the server, which ends `Mode::Primary`. With `Primary` here, it would cancel itself.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
@@ -233,7 +233,7 @@ mod tests {
         }
     }
 
-    /// A registry of release 0.1 orders these only from an agent that lists them.
+    /// A registry of release 0.1 sends these steps only to an agent that announces them.
     #[test]
     fn the_steps_of_release_0_1_are_announced() {
         let announced = StepKind::announced();

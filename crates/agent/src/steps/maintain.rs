@@ -22,7 +22,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     }
     let mut session = log_in(context).await?;
     let result = maintenance.run(&mut session).await;
-    // A session that does not close ends with its socket.
+    // Ignore an error: dropping the socket ends the session anyway.
     let _ = session.close().await;
     let mut summary = result.map_err(count_attempt)?;
     if job.freeze && job.tables.is_empty() {

@@ -68,7 +68,7 @@ pub struct Context<'a> {
     pub allowed: &'a AllowedObjects,
     /// How long the step may wait for others, such as standbys.
     pub timeout: Duration,
-    /// The active password has leaked, so the rotation does not wait for standbys to get the next one.
+    /// The active password has leaked, so the rotation does not wait for standbys to replay the new password.
     pub leaked: bool,
     /// Change the allowlist even if that disconnects all of the tenant's services.
     pub ends_all: bool,

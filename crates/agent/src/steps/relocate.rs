@@ -1,8 +1,8 @@
 //! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
 //! `retire_database`.
 //!
-//! A server that the agent runs keeps serving reads. An external server cannot refuse only writes, so there the tenant
-//! is closed.
+//! A server that the agent runs keeps serving reads. An external server cannot be made to refuse only writes, so there
+//! the tenant cannot connect at all.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of("PostgreSQL refuses the tenant's writes, and serves its reads")))
 }
 
-/// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that.
+/// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that change.
 ///
 /// From here on, the source refuses to advance sequences, so the target never repeats one of its values.
 ///

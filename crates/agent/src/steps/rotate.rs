@@ -44,7 +44,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         return Err(Error::permanent("BAD_ORDER", "cannot set a new password on the login that is in use"));
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
-    // An interrupted attempt may have saved a verifier's checksum without setting the verifier.
+    // An interrupted attempt may have saved a verifier's checksum on disk, but not yet set the verifier on the role.
     let was_set = can_log_in(hosting, &role).await?
         && has_saved_verifier(hosting, &role).await? != Some(false)
         && match hosting.as_tenant(&tenant.id, next.slot.ending(), &next.password).await {
@@ -189,7 +189,7 @@ async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login)
     Ok(())
 }
 
-/// Logs in, and returns whether the role has the verifier that the agent set. A reached connection limit is no error.
+/// Logs in, and returns whether the role has the verifier that the agent set. Hitting the connection limit is no error.
 async fn check_password(hosting: &Hosting, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match hosting.as_tenant(&tenant.id, ending, &login.password).await {
@@ -247,7 +247,11 @@ async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(),
         [only] if only == in_use.as_str() => Ok(()),
         others => Err(Error::retry(
             "LOGIN",
-            format!("{} should be the only login; usable are: {}", in_use.as_str(), others.join(" ")),
+            format!(
+                "{} should be the only usable login, but these are usable: {}",
+                in_use.as_str(),
+                others.join(" ")
+            ),
         )),
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     }
 }
 
-/// Ends the command's sessions, and lets the tenant's logins use what it has committed.
+/// Ends the command's sessions, and grants the tenant's logins access to the objects that the command has committed.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     migrator::disable(context.hosting.server(), &context.tenant.id).await?;
     let cleanup = async {

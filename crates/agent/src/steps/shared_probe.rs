@@ -1,7 +1,7 @@
 //! The step `probe` on a shared server, where privileges alone keep a tenant out of other databases.
 //!
-//! PostgreSQL checks the privilege only after the password, so each attempt is a real login. No attempt is made at a
-//! database that is not Reeve's.
+//! PostgreSQL checks the privilege only after the password, so each attempt is a real login. The probe connects only to
+//! databases that Reeve manages.
 
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;

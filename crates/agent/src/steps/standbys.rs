@@ -42,7 +42,7 @@ struct Standby {
     /// Its name and address, for messages.
     label: String,
     has_replayed: bool,
-    /// It is a member of the group, and not the operator's own.
+    /// Whether it is a member of the group, rather than a standby that the operator runs separately.
     is_member: bool,
 }
 

@@ -53,14 +53,14 @@ pub(crate) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository
     })
 }
 
-/// The end of a step's proof: empty, unless the copy was read.
+/// A suffix for a step's proof. It is empty unless the backup was read from the store's copy.
 pub(crate) fn fallback_note(repository: &Repository) -> String {
     let note = |cause: &StoreError| format!("; read from the store's copy, because: {}", cause.what);
     repository.fallback_cause().map(note).unwrap_or_default()
 }
 
 /// Opens a repository for writing a backup.
-/// A point-in-time backup may fall back to the store's copy; the flag is then true.
+/// A point-in-time backup may fall back to the store's copy; the returned flag is then true.
 pub(crate) async fn writable(
     api: &Api,
     backup: &BackupRef,
@@ -150,7 +150,7 @@ async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBac
 fn unusable_key(tenant: &str) -> StoreError {
     let why = format!(
         "tenants/{tenant}/key in the store cannot be decrypted: it was changed, is another tenant's, or is under \
-         another root key. Put a copy of it back; or move it away, and later backups get a new key"
+         another root key. Restore the file from a copy, or move it away so that later backups get a new key"
     );
     StoreError::new(Reason::NoKey, why)
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! check-ID-MEMBER/             Reeve's test objects, deleted at once
-//! instances/check-ID-MEMBER/   pgBackRest's test repository, and
-//! check-ID/MEMBER              the marker; both stay until every member has looked for them
+//! instances/check-ID-MEMBER/   pgBackRest's test repository, kept until every member has looked for it
+//! check-ID/MEMBER              this member's marker, kept equally long
 //! ```
 
 use std::time::Duration;
@@ -78,7 +78,8 @@ impl Check {
                 && !pitr.can_take_over(&store, &self.name_of(other)).await
             {
                 return Err(format!(
-                    "PostgreSQL's user cannot write to what it created on {other}; give it the same user id on every host"
+                    "PostgreSQL's user cannot write to the files that {other} created; give that user the same \
+                     id on every host"
                 ));
             }
         }

@@ -1,6 +1,6 @@
 //! On a primary: copies tenants' backups and WAL archives to their stores' copies, in rounds.
 //!
-//! Backups and archives have rounds of their own, so that a large backup does not hold up WAL.
+//! Backups and archives are copied in separate rounds, so that a large backup does not hold up WAL.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Writes the current key ring to a store, and re-encrypts each tenant's backup key in that store under the ring.
 //!
-//! The registry does the encryption, so the agent sees no key. Every object is replaced in one write and can be read by
-//! itself, so the work may stop anywhere.
+//! The registry does the encryption, so the agent sees no key. Every object is replaced in one write and does not
+//! depend on the others, so the work can safely be interrupted at any point.
 
 use std::time::Duration;
 

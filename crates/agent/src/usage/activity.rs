@@ -17,7 +17,7 @@ pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> Me
         let tenant = TenantId::parse(&question.tenant_id).map_err(|error| error.to_string())?;
         match question.cancel_pid {
             _ if question.errors => {
-                let host = hosting.own().ok_or("the server's log is the provider's")?;
+                let host = hosting.own().ok_or("the server's log is the provider's responsibility")?;
                 let found = logged_errors::find(host, tenant).await;
                 Ok(MemberActivity {
                     logged_errors: Some(found.map_err(|error| error.to_string())?),

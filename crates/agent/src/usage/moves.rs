@@ -1,6 +1,7 @@
 //! Limits the WAL that moves' slots hold, and removes what abandoned moves have left.
 //!
-//! Steps cannot do this: the source runs none while the target loads, nor after a registry restore or a failover.
+//! Steps cannot do this, because no step runs on the source while the target loads, or after a registry restore or a
+//! failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -182,7 +183,7 @@ impl Sweeper {
 fn note(what: &str, name: &str, removed: Result<(), Error>) {
     match removed {
         Ok(()) => info!(what, name, "removed what a move has left"),
-        // The database is gone, as after the move's own end.
+        // The database no longer exists, which is normal after a completed move.
         Err(error) if error.code() == "3D000" => {}
         Err(error) => warn!(what, name, %error, "cannot remove what a move has left"),
     }

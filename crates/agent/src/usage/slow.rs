@@ -21,7 +21,7 @@ use crate::hosting::Hosting;
 /// The most statements to keep for each tenant.
 const KEPT_MAX: usize = 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// Statements that wait for their database's names to be read.
+/// The most statements that may wait for their database's object names, which are needed to redact them.
 const QUEUE_MAX: usize = 4_096;
 const NAMES_EVERY: Duration = Duration::from_secs(60);
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);

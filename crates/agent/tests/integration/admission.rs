@@ -67,7 +67,7 @@ async fn is_alive(session: &mut PgConnection) -> bool {
 
 async fn wait_ended(mut session: PgConnection) -> Result<()> {
     let slept = sqlx::query("SELECT pg_sleep(60)").execute(&mut session).await;
-    anyhow::ensure!(slept.is_err(), "the session goes on");
+    anyhow::ensure!(slept.is_err(), "the session was not terminated");
     Ok(())
 }
 
@@ -97,7 +97,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
     instance.host.hba().admit(listing(&[&other]), Blocked::default())?;
     assert!(
         instance.host.hba().is_blocked(&tenant.tenant.id),
-        "only a tenant that is listed is admitted again"
+        "a blocked tenant must stay blocked while the registry does not list it"
     );
 
     // The block is saved, so it survives the restart without a registry.

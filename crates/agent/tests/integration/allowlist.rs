@@ -167,7 +167,7 @@ async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut Tes
     case.tenant.allowlist = others;
     undo("change_doors", &case.context()).await.unwrap();
     let result = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(result.is_err(), "an undo needs no ends_all");
+    assert!(result.is_err(), "an undo must end the session even without ends_all");
     case.tenant.allowlist = former;
     case.forward("change_doors").await.unwrap();
 }
@@ -241,7 +241,7 @@ async fn the_address_of_a_listen_name_is_always_allowed() {
     let seen = socket.connect("198.51.100.1:9").and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
         let test = "the_address_of_a_listen_name_is_always_allowed";
-        return fixture::not_played(test, "this machine has no address but the loopback's");
+        return fixture::not_played(test, "this machine has only a loopback address");
     };
     // `a.b.N` is not parsed as an IP address, so it counts as a host name. The resolver maps it to the same address.
     let [a, b, c, d] = own.octets();

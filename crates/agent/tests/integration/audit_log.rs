@@ -135,7 +135,7 @@ impl Audited {
         records.map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement)).collect()
     }
 
-    /// The details of the problems that a check and a comparison find, or that the log shows.
+    /// Checks the settings and compares the catalogs. Returns the details of all tampering and gaps that were recorded.
     async fn problems(&mut self) -> Vec<String> {
         self.watcher.check_settings().await.unwrap();
         self.watcher.compare_catalogs().await.unwrap();

@@ -125,7 +125,7 @@ async fn a_freeze_stops_writes_and_can_be_undone() {
     let bench = TestInstance::new().await;
     Box::pin(copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(&bench)).await;
     Box::pin(a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(&bench)).await;
-    Box::pin(a_move_that_a_release_began_is_confirmed_or_undone(&bench)).await;
+    Box::pin(a_move_that_an_earlier_release_began_is_confirmed_or_undone(&bench)).await;
 }
 
 async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(bench: &TestInstance) {
@@ -156,7 +156,7 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
         rig.unfreeze().await;
     }
 
-    // Each step can be repeated, and a refused insert uses no value.
+    // Each step can be repeated, and a refused insert does not advance the sequence.
     for step in ["freeze_writes", "freeze_writes"] {
         rig.case.forward(step).await.unwrap();
         rig.expect_inserts(READ_ONLY).await;
@@ -170,7 +170,7 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
     assert_eq!(rig.count(TRIGGERS).await, 0);
 }
 
-async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance) {
+async fn a_move_that_an_earlier_release_began_is_confirmed_or_undone(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     for (freeze, refused, late) in [(FREEZE_0_2, NEXTVAL, "late"), (FREEZE_0_3, "DELETE FROM note", "later")]
     {
@@ -200,12 +200,12 @@ async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_stops_growth_through_upgrades_and_migrations() {
     let bench = TestInstance::new().await;
-    Box::pin(a_block_of_a_release_is_converted_or_removed(&bench)).await;
+    Box::pin(a_block_from_an_earlier_release_is_converted_or_removed(&bench)).await;
     Box::pin(a_block_is_repaired_after_a_migration_has_changed_its_triggers(&bench)).await;
     Box::pin(a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(&bench)).await;
 }
 
-async fn a_block_of_a_release_is_converted_or_removed(bench: &TestInstance) {
+async fn a_block_from_an_earlier_release_is_converted_or_removed(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
     // With `was_blocked`, this release blocks the tenant first, and then an agent of release 0.2 becomes the primary.

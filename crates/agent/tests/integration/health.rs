@@ -172,7 +172,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     let sum = literal(&verifier(&next));
     fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
     fixture.registry.passwords.lock().insert(id.clone(), next.to_string());
-    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "no failure at all");
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "the probe must succeed with the new password");
     // The password changes and the registry does not have it, so the tenant's services cannot log in.
     let forgotten = random_password();
     let sum = literal(&verifier(&forgotten));
@@ -239,7 +239,7 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
     assert!(a.verdict.is_some() && b.verdict.is_some(), "each round probes the next tenant");
     let role = Ident::role(&fixture.a.tenant.id, RoleSuffix::A).quoted();
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
-    // The tenant is probed by the second round, and after that failure in every round.
+    // The tenant is probed within two rounds. Once that probe has failed, it is probed in every round.
     for _ in 0..3 {
         fixture.round().await;
     }

@@ -76,7 +76,8 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
 
     initdb(&bench, data, "postgres").await;
     assert_refused(&settings, "that this agent did not create. Nothing was changed").await;
-    // The last release left its certificate in this foreign instance, whose owner has restored its configuration.
+    // The last release could leave its certificate in an instance that it had not created. The certificate alone must
+    // not make the agent accept the instance.
     fs::write(data.join("reeve_server.crt"), "").unwrap();
     assert_refused(&settings, "that this agent did not create").await;
     fs::remove_dir_all(data).unwrap();

@@ -54,7 +54,7 @@ fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
     assert_eq!(epochs, [("vn-1".to_owned(), 1)].into());
 }
 
-/// A signature is checked as of the time of signing, so it outlives the signer's certificate.
+/// A signature is checked as of the time of signing, so it stays valid after the signer's certificate has expired.
 #[test]
 fn stored_records_are_verified_and_read() {
     let dir = unpack();

@@ -15,7 +15,7 @@ use reeve_storage::backup::Contents;
 
 use crate::fixture::{TestInstance, TestTenant};
 
-/// Recomputing `price.gross` or the view `stale` gives other values than the stored ones. The other two give the same.
+/// Recomputing `price.gross` or the view `stale` changes their values. Recomputing `pair.two` or `fresh` does not.
 const SCHEMA: &str = "CREATE FUNCTION taxed(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 1';
     CREATE FUNCTION doubled(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2';
     CREATE TABLE price (net int, gross int GENERATED ALWAYS AS (taxed(net)) STORED);

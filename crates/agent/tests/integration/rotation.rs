@@ -87,7 +87,7 @@ async fn the_logins_alternate_and_both_work_until_the_former_is_retired(bench: &
 
         publish(&mut case);
         let Outcome::Done(proof) = case.forward("retire_login").await.unwrap() else {
-            panic!("the former login could log in")
+            panic!("the step must report that it disabled the former login")
         };
         assert!(proof.lines[0].contains("is the only one"), "{proof:?}");
         assert!(
@@ -124,7 +124,7 @@ async fn undoing_a_rotation_leaves_only_the_active_login(bench: &TestInstance) {
     assert!(!lets_in(&case, &abandoned).await && lets_in(&case, &case.login).await);
     case.login.slot = case.tenant.active_slot;
     let refused = case.forward("prepare_login").await.unwrap_err();
-    assert!(refused.is_permanent(), "the login in use was prepared: {refused}");
+    assert!(refused.is_permanent(), "preparing the login in use must fail permanently: {refused}");
 }
 
 async fn a_logins_own_settings_are_reset_before_it_is_used_again(bench: &TestInstance) {

@@ -39,7 +39,7 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
     let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
     let id = case.tenant.id.as_str();
     for step in FORWARD {
-        // Before the migrations. Only a superuser could make a database load a library.
+        // Change the settings just before the migrations. Only a superuser could make a database load a library.
         if step == "migrate" {
             for (target, skipped) in [
                 (format!("DATABASE {id}"), "^local_preload|^default_table|^row_security"),

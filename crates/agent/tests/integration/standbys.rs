@@ -131,7 +131,7 @@ impl Standby {
             if is == state {
                 return;
             }
-            assert!(Instant::now() < until, "replaying is {is}, and not {state}");
+            assert!(Instant::now() < until, "the replay state is {is:?}, expected {state:?}");
         }
     }
 }

@@ -19,7 +19,7 @@ async fn steps_succeed_or_fail_cleanly_and_leave_nothing() {
     Box::pin(a_broken_migration_is_final_and_its_undoing_leaves_nothing(&bench)).await;
     Box::pin(anything_left_over_is_named(&bench)).await;
     Box::pin(hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(&bench)).await;
-    Box::pin(a_version_changed_missing_or_twice_is_refused_and_nothing_runs(&bench)).await;
+    Box::pin(a_changed_missing_or_duplicate_version_is_refused_and_nothing_runs(&bench)).await;
     Box::pin(a_tenant_that_locks_its_own_role_is_still_disconnected(&bench)).await;
     Box::pin(hba_rules_that_cannot_be_written_are_rolled_back(&bench)).await;
 }
@@ -67,7 +67,7 @@ async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing(bench: &Test
     let login: Vec<String> = case
         .query("SELECT rolcanlogin::text FROM pg_roles WHERE rolname = current_database() || '_mig'")
         .await;
-    assert_eq!(login, ["false"], "the migration role stayed open");
+    assert_eq!(login, ["false"], "the migration role can still log in");
     case.undo_all().await;
 }
 
@@ -243,7 +243,7 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     assert_eq!(privileged, ["ctl_agent"]);
 }
 
-async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs(bench: &TestInstance) {
+async fn a_changed_missing_or_duplicate_version_is_refused_and_nothing_runs(bench: &TestInstance) {
     let good: &[(&str, &str)] =
         &[("V001__a.sql", "CREATE TABLE a ();"), ("V002__b.sql", "CREATE TABLE b ();")];
     let case = TestTenant::new(bench, "ehr").with_files(bench, "own", good);
@@ -290,12 +290,12 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     };
     let first = Host::start(settings.clone(), Tasks::default()).await.unwrap();
     let before = pid();
-    // The second agent has to replace rules that refuse it.
+    // The second agent has to replace HBA rules that reject its connections.
     std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
     sqlx::query("SELECT pg_reload_conf()").execute(first.server()).await.unwrap();
     drop(first);
     let second = Host::start(settings.clone(), Tasks::default()).await.unwrap();
-    assert_eq!(pid(), before, "it was started twice");
+    assert_eq!(pid(), before, "PostgreSQL was started twice");
     let health = second.health().await;
     assert_eq!((health.is_primary, health.timeline), (true, 1));
     assert!(
@@ -347,7 +347,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     };
     let let_go = tokio::time::timeout(std::time::Duration::from_secs(60), let_go);
     let (started, let_go) = tokio::join!(second.supervisor().ensure_running(), let_go);
-    let_go.expect("no start attempt failed");
+    let_go.expect("a start attempt must fail while the shared memory is in use");
     started.unwrap();
     assert_ne!(pid(), before);
     assert_eq!(second.postmaster().starts(), 1, "all attempts count as one start");

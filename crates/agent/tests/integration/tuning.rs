@@ -159,7 +159,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     let status = settings_status(&group.bench.host).await.unwrap();
     assert!(
         !status.settings.contains_key("shared_preload_libraries"),
-        "it is loaded by default too: {status:?}"
+        "the library is also loaded by default, so no restart should be pending: {status:?}"
     );
 }
 
@@ -173,7 +173,7 @@ async fn a_request_restarts_postgres_once_even_if_the_agent_crashes_halfway() {
     group.send().await;
     assert_eq!(group.postmaster(), second);
 
-    // Dropping the future is the crash: PostgreSQL got the stop signal, and the restart is not recorded as done.
+    // Simulate a crash by dropping the future after PostgreSQL got the stop signal, but before the restart is recorded.
     group.request_restart();
     let pid_file = group.bench.settings.data_dir.join("postmaster.pid");
     let is_running = || {
@@ -198,7 +198,7 @@ async fn a_request_restarts_postgres_once_even_if_the_agent_crashes_halfway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_protected_alter_system_blocks_onboarding() {
+async fn alter_system_blocks_onboarding_only_for_a_protected_setting() {
     let mut group = Group::new().await;
     let host = group.bench.host.clone();
     host.server().execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into()).await.unwrap();

@@ -67,7 +67,7 @@ pub struct Options {
     pub limits: Limits,
     /// Whether to serve the empty call, which only benchmarks need.
     pub empty: bool,
-    /// For how long a scheduled backup of the registry is kept, if any are taken.
+    /// How long scheduled backups of the registry are kept. `None` if none are taken.
     pub backups_kept_ms: Option<u64>,
 }
 

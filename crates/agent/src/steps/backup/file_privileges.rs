@@ -27,7 +27,8 @@ struct Built {
     unmatched: usize,
 }
 
-/// Returns the statements that give the database of `session` the privileges of the files up to its version.
+/// Returns the statements that give the database of `session` the privileges that the channel's files would have given
+/// it at its schema version.
 pub(super) async fn find(
     context: &Context<'_>,
     channel: &Channel,
@@ -60,7 +61,7 @@ pub(super) async fn find(
         Err(error) if error.is_permanent() => {
             differences.add(
                 "what the channel's files revoke",
-                format!("is not revoked, because they fail on an empty database: {error}"),
+                format!("is not revoked, because the files fail on an empty database: {error}"),
             );
             Ok(Vec::new())
         }

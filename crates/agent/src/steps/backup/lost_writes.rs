@@ -11,7 +11,7 @@ use super::Services;
 use crate::steps::Context;
 use crate::stores::access;
 
-/// An operation keeps 64 lines of a step's proof.
+/// Stays below the 64 lines that an operation keeps of a step's proof.
 const LINES_MAX: usize = 50;
 const UNCHECKED_BYTES_MAX: usize = 300;
 

@@ -26,7 +26,7 @@ use super::transfer::{self, Sender};
 use crate::steps::{Context, backup};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// An operation keeps 64 lines of a proof.
+/// Stays below the 64 lines that an operation keeps of a step's proof.
 const LISTED_MAX: usize = 60;
 /// `-B` leaves out large objects. Rows are loaded through the partition root, because a masked row may belong in
 /// another partition than its original.
@@ -178,7 +178,7 @@ async fn send_draft(
             let checked = masked::check(&mut masker, &schema, &mut session).await?;
             let mut lines = checked.problems.lines();
             lines.extend(checked.unchecked.iter().map(|column| not_checked(column)));
-            (lines.join("\n"), "sent the problems of masking rules")
+            (lines.join("\n"), "sent the result of checking the masking rules")
         }
     };
     let mut client = connect(services, context, order).await?;

@@ -1,7 +1,7 @@
 //! The steps that back up, restore, import and export a tenant's database.
 //!
 //! ```text
-//! take:  snapshot ─► pg_dump ─► row hashes ─► parts in the store ─► read back ─► manifest
+//! take:  snapshot ─► pg_dump ─► row hashes ─► parts in the store ─► verify ─► manifest
 //! load:  parts or an upload ─► restore into a side database ─► compare and verify
 //! swap:  two renames in one transaction
 //! ```

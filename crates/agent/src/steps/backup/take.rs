@@ -70,8 +70,8 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
-                // `on_standby` makes a failure final for this member, even if its server is only down for a moment.
-                // The primary can take the backup instead.
+                // `on_standby` makes a failure final for this member, even if its server is only down for a moment,
+                // because the primary can take the backup instead.
                 (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
                 (None, false) => (attempt.run().await?, "the primary"),
             }
@@ -92,8 +92,8 @@ fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
     (!order.slot.is_empty()).then(source)
 }
 
-/// Checks that the move's slot has every change since the backup. It lacks some if an earlier attempt committed the
-/// backup, and the slot was recreated afterwards.
+/// Checks that the move's slot has every change since the backup. Changes are missing if the slot was recreated after
+/// an earlier attempt had committed the backup.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
     let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;
@@ -171,7 +171,7 @@ impl Attempt<'_> {
         Ok((snapshot, Some(start.lsn)))
     }
 
-    /// Dumps the database into the store, and reads it back.
+    /// Dumps the database into the store, and verifies what was stored.
     async fn write(&self, parts: &mut Parts) -> Result<Manifest, Error> {
         let (progress, id, database) =
             (self.context.progress, &self.backup.backup_id, &self.backup.tenant_id);

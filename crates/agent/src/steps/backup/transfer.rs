@@ -176,7 +176,7 @@ pub(crate) async fn accept(
     })
 }
 
-/// Listens on one port of each of these addresses.
+/// Listens on each of these addresses, using the same port for all.
 async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
     let addresses = listen::addresses(addresses).replace('*', "::,0.0.0.0");
     let mut listeners = Vec::new();

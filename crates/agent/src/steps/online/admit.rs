@@ -17,7 +17,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let side = SideDatabase::new(context.hosting.server(), &context.tenant.id, &order.database)?;
     login::create(&side, &order.verifier, order.start_lsn, Route::Network).await?;
     Ok(Outcome::Done(Proof::of(format!(
-        "the login {} can write the copy, and is no superuser",
+        "the login {} can write to the copy, and is not a superuser",
         order.database
     ))))
 }

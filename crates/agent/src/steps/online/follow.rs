@@ -139,7 +139,7 @@ async fn reach(
         }
         context.progress.set_move(MoveProgress {
             phase: MovePhase::CatchingUp.into(),
-            waiting_for: format!("a connection, after: {error}"),
+            waiting_for: format!("a connection (the last attempt failed: {error})"),
             ..MoveProgress::default()
         });
         context.progress.keep_alive();
@@ -210,7 +210,7 @@ impl Registry<'_> {
             let target = answer.as_ref().ok().and_then(|answer| answer.target.as_ref());
             target.is_some_and(|target| !target.endpoints.is_empty() && target != known)
         };
-        // The sender lives as long as `self`.
+        // This cannot fail, because the sender lives as long as `self`.
         let _ = self.latest.subscribe().wait_for(has_changed).await;
     }
 }
@@ -233,7 +233,7 @@ impl Switch for MoveSwitch<'_> {
                 waiting_for: answer.waiting_for,
             },
             None => {
-                Permission { waiting_for: "an answer of the registry".to_owned(), ..Permission::default() }
+                Permission { waiting_for: "an answer from the registry".to_owned(), ..Permission::default() }
             }
         })
     }

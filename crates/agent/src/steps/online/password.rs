@@ -28,7 +28,8 @@ pub(super) fn create(context: &Context<'_>, name: &str) -> Result<Zeroizing<Stri
 
 pub(super) fn read(context: &Context<'_>, name: &str) -> Result<Zeroizing<String>, Error> {
     read_file(&path(context, name)?)?.ok_or_else(|| {
-        let why = "this agent lacks the password of the move's login, as after a failover of the source; start again";
+        let why = "this agent lacks the password of the move's login, perhaps because the \
+                   source failed over; start again";
         Error::permanent(slot::GAP, why)
     })
 }

@@ -24,7 +24,7 @@ use crate::steps::Context;
 use crate::steps::backup::transfer;
 use crate::steps::relay::Relay;
 
-/// The most lines kept of the client's report, which becomes the step's proof.
+/// The most lines to keep from the client's report, which becomes the step's proof.
 const LINES_MAX: usize = 10;
 const LINE_CHARS_MAX: usize = 300;
 

@@ -13,8 +13,8 @@ use super::ring::{Interval, Ring};
 const FORMAT: u8 = 1;
 const SUFFIX: &str = ".samples";
 
-/// Reads all files. An unreadable file loses its five minutes of samples. The next save deletes that file, because if a
-/// tenant were erased later, its samples could not be removed from it.
+/// Reads all files. If one is unreadable, its five minutes of samples are lost and the next save deletes it. Keeping it
+/// would make it impossible to remove the samples of a tenant that is erased later.
 pub(super) fn load(folder: &Path) -> Ring {
     let (mut ring, mut unreadable) = (Ring::default(), 0);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -99,7 +99,7 @@ impl Ring {
         self.changed.iter().copied().collect()
     }
 
-    /// The points of an interval, which then counts as saved.
+    /// Returns the points of an interval, and marks the interval as saved.
     pub(super) fn take(&mut self, interval: u64) -> Interval {
         self.changed.remove(&interval);
         let found = self.series.iter().filter_map(|(subject, points)| {
@@ -149,7 +149,7 @@ pub(super) mod tests {
         assert!(ring.series.is_empty() && ring.changed.is_empty());
 
         ring.record(at(2), &sample(1), &sample(2), true, Some(1.0));
-        assert_eq!(ring.tenants().collect::<Vec<_>>(), [&tenant(0)], "the other has no rates yet");
+        assert_eq!(ring.tenants().collect::<Vec<_>>(), [&tenant(0)], "the second tenant has no rates yet");
         let mut unmeasured = sample(2);
         unmeasured.report.databases.insert(tenant(1), Load::default());
         ring.record(at(3), &sample(2), &unmeasured, true, None);

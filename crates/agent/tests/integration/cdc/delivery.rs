@@ -18,7 +18,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     rig.until_error(StreamState::Failing, "503").await;
     rig.sql("SET lock_timeout = '25s'; ALTER TABLE visits ADD ward int DEFAULT 1").await;
     rig.consumer.set(Behaviour::Store);
-    let replica = rig.converge("a snapshot that gave way").await;
+    let replica = rig.converge("a snapshot that a migration interrupted").await;
     assert_eq!(replica.announced("snapshot_begin").len(), 2);
     assert_eq!(replica.announced("snapshot_end")[0]["rows"], 4000);
     let (headers, body) = rig.consumer.received().last_request.clone();

@@ -37,7 +37,7 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     run(&mut neighbour, "BEGIN; SELECT pg_current_xact_id()").await;
     rig.sql("ALTER TABLE visits ADD ward int DEFAULT 1").await;
     rig.sql("INSERT INTO bills (payer) VALUES ('meanwhile'); UPDATE visits SET ward = 2 WHERE id = 1").await;
-    let report = rig.until("the wait", |_, report| report.waiting.contains("session")).await;
+    let report = rig.until("the resend to be blocked", |_, report| report.waiting.contains("session")).await;
     assert!(
         report.waiting.contains("in database postgres")
             && report.lag_seconds >= 5
@@ -126,7 +126,9 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
         rig.order.proposal = proposal;
         rig.order.proposed_rules =
             Some(StreamRules { tables: vec![format!("public.{table}")], mask: rules("keep") });
-        let report = rig.until("the check", |_, report| report.checked_proposal == proposal).await;
+        let report = rig
+            .until("the check of the proposed rules", |_, report| report.checked_proposal == proposal)
+            .await;
         let found = &report.proposal_error;
         assert!(found.contains(error) && found.is_empty() == error.is_empty(), "{report:?}");
     }

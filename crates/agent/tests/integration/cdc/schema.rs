@@ -26,7 +26,8 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.log", "public.visits"]);
 
-    // Each case: the SQL, why it makes the consumer's rows wrong, and how many tables are streamed afterwards.
+    // Each case has the SQL, the reason that the stream should announce (if any), and how many tables are streamed
+    // afterwards.
     for (sql, harm, tables) in [
         (
             "UPDATE visits SET note = 'b'; INSERT INTO _reeve.own VALUES (1); UPDATE _reeve.own SET id = 2",

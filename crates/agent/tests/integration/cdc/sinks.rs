@@ -122,7 +122,7 @@ async fn an_https_sink_gets_its_credentials_and_both_signatures() {
         rig.sync().await;
         shared.lock().key = key.to_vec();
         rig.sql("UPDATE visits SET note = note || 'x' WHERE id = 1").await;
-        converge(&mut rig, &shared, "during the overlap").await;
+        converge(&mut rig, &shared, "while both signing keys are valid").await;
     }
 }
 

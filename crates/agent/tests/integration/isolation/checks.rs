@@ -716,7 +716,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
     let scanned = perform(&executor, &scan).await.unwrap();
     assert_eq!(scanned.outcome(), Reported::Done, "{scanned:?}");
-    until_reported(&checker, "a scan", |round| round.scope.probed.contains(a)).await;
+    until_reported(&checker, "the result of the step `probe`", |round| round.scope.probed.contains(a)).await;
     rounds.abort();
 
     // `pg_hba.conf` admits every role. Tenant b's login fails, because the registry returns a's password.
@@ -725,7 +725,10 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
     until_reported(&checker, "a leak", |round| reports(round, Rule::Leak, leak)).await;
     let unproved = "tenant {b}: its isolation could not be verified";
-    until_reported(&checker, "no proof", |round| reports(round, Rule::Unproved, unproved)).await;
+    until_reported(&checker, "a failure to verify isolation", |round| {
+        reports(round, Rule::Unproved, unproved)
+    })
+    .await;
     repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into()).await.unwrap();
     until_reported(&checker, "a repaired leak", |round| {
         round.scope.probed.contains(a) && !reports(round, Rule::Leak, leak)

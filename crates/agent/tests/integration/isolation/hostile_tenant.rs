@@ -65,7 +65,7 @@ async fn reader(case: &TestTenant) -> PgConnection {
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
-    result.expect("it still waits, and blocks other sessions").unwrap_err()
+    result.expect("the statement still waits for its lock, and blocks other sessions").unwrap_err()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +122,11 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
             }
             if let std::task::Poll::Ready(result) = futures::poll!(&mut statement) {
                 // The watchdog may terminate it before it begins to write the error.
-                assert_ne!(result.unwrap_err(), "22P02", "its error was read");
+                assert_ne!(
+                    result.unwrap_err(),
+                    "22P02",
+                    "the client read the error, so the lock was not held"
+                );
                 break;
             }
         }

@@ -52,7 +52,7 @@ async fn offboarding_keeps_the_data_of_a_renamed_database() {
     let id = case.tenant.id.clone();
     let (name, owner) = (id.as_str(), format!("{id}_ddl"));
     let kept = count(&bench, name, OWNED, &owner).await;
-    assert!(kept > 0, "it has tables");
+    assert!(kept > 0, "the tenant must have tables");
     let rename = format!("ALTER DATABASE {name} RENAME TO kept");
     run(&bench, "postgres", rename).await;
     for step in ["close_doors", "drop_database"] {
@@ -87,7 +87,7 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     let id = case.tenant.id.clone();
     let (name, owner) = (id.as_str(), format!("{id}_ddl"));
     let kept = count(&bench, name, OWNED, &owner).await;
-    assert!(kept > 0, "it has tables");
+    assert!(kept > 0, "the tenant must have tables");
 
     // An operator keeps the tenant's data under another name, and a new database has its old name.
     run(&bench, "postgres", format!("ALTER DATABASE {name} RENAME TO kept")).await;
@@ -103,7 +103,7 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
         run(&bench, "postgres", format!("ALTER DATABASE kept OWNER TO {owner}")).await;
     }
 
-    // With another owner, the privileges that remain in the kept database do not block the removal.
+    // Once the kept database has another owner, the privileges that remain in it do not block the removal.
     run(&bench, "postgres", "ALTER DATABASE kept OWNER TO ctl_owner".to_owned()).await;
     run(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
     executor.reap(&id).await.unwrap();

@@ -98,8 +98,9 @@ impl HandlerContext {
             policy::ACCESS_REQUEST => "your request for access waits for an admin".to_owned(),
             policy => format!("policy {policy} asks for a second person's approval"),
         };
-        let message =
-            format!("{why}; have one run `reeve approval approve {id}`, then repeat this request unchanged");
+        let message = format!(
+            "{why}; have an approver run `reeve approval approve {id}`, then repeat this request unchanged"
+        );
         let metadata = [("approval", id.as_str()), ("policy", &*need.policy)];
         Err(error::status(Reason::ApprovalRequired, message, &metadata))
     }

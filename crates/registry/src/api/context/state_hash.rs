@@ -142,7 +142,7 @@ mod tests {
         let last = tokio::spawn(async move { hashes.of(&after(4), || after(4)).await.unwrap() });
         // The test expects that no second computation starts, so it can only wait for a timeout.
         let second = tokio::task::block_in_place(|| begins.recv_timeout(Duration::from_millis(300)));
-        assert!(second.is_err(), "the first computation is still running");
+        assert!(second.is_err(), "a second computation started while the first was still running");
         go.send(()).unwrap();
         assert_eq!(tokio::task::block_in_place(|| begins.recv()), Ok(4));
         go.send(()).unwrap();

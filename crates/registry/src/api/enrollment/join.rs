@@ -80,7 +80,7 @@ impl PresentedToken {
 }
 
 /// Registers the token that a rejoining node generated, if the node presents the certificate of its former id. Returns
-/// that id.
+/// the former id.
 ///
 /// If the former id was already removed, nothing is registered. Either an earlier attempt has registered the token, or
 /// an admin must create one.

@@ -34,7 +34,7 @@ pub(crate) struct BodyLimits {
     pub message: PermitLimit,
     /// How long the whole body may take to arrive. `None` for an open-ended stream.
     pub timeout: Option<PermitLimit>,
-    /// Accounts for the body's bytes. `None` where so few calls are admitted that no accounting is needed.
+    /// Accounts for the body's bytes. `None` for kinds of call that are too few and too small to need accounting.
     pub weight: Option<BytesPermit>,
 }
 

@@ -53,7 +53,7 @@ pub(crate) struct AdmittedCall {
     pub deadline: Instant,
     /// Ties the audit record to the caller's trace; empty without one.
     pub trace_id: String,
-    /// The reason in a change's metadata, for its audit record and its approver.
+    /// The reason that the caller gave in a write's metadata. It goes into the audit record and is shown to approvers.
     pub reason: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
@@ -159,7 +159,7 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
     })
 }
 
-/// Copies the reason in a change's metadata into its call.
+/// Copies the reason from a write's metadata into its `AdmittedCall`.
 fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, Status> {
     if !request.headers().contains_key(audit_reason::KEY) {
         return Ok(request);

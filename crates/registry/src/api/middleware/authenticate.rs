@@ -31,7 +31,8 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Identifies the caller from this node's State, which needs no quorum. Enrolled certificates pass unchanged.
+/// Identifies the caller from this node's State, which needs no quorum. A caller with an enrolled certificate is
+/// already identified, so its call is returned unchanged.
 pub(super) async fn authenticate(
     ctx: &HandlerContext,
     mut call: AdmittedCall,

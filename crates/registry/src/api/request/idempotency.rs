@@ -6,8 +6,8 @@ use reeve_domain::{RequestId, Stamp, digest};
 use reeve_proto::{CanonicalRequest, Rpc};
 use uuid::Uuid;
 
-/// The maximum age of an id with a timestamp. Responses are kept for a day after the first request, and a caller's
-/// clock may be an hour off.
+/// The maximum age of an id with a timestamp. It is an hour less than the day for which responses are kept, because a
+/// caller's clock may be an hour off.
 const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 
 /// The key under which the response is stored; every write needs one. An id whose timestamp is too old is rejected: the

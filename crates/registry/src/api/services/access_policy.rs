@@ -252,7 +252,7 @@ fn review(
     let mut warnings = Vec::new();
     if engine.uses_approvals() && !unguarded.is_empty() {
         warnings.push(format!(
-            "an admin can avoid approvals alone with {}; docs/guides/policies.md shows how to prevent that",
+            "an admin can avoid approvals by using {}; docs/guides/policies.md shows how to prevent that",
             unguarded.join(", ")
         ));
     }

@@ -247,7 +247,7 @@ impl AuditHandler {
     }
 }
 
-/// The policy that hides a shard. The fleet's records can name any tenant.
+/// The policy that hides a shard. The fleet's records can name any tenant, so hiding any tenant also hides that shard.
 fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
     let policies = grant.visibility()?;
     match TenantId::parse(shard) {

@@ -103,8 +103,9 @@ pub(crate) async fn list(
     }
     if wire.log != REGISTRY && !call.is_forwarded {
         if let Err(why) = audit::store::choose(state, &ctx.node.audit_log.settings.store) {
-            not_searched
-                .push(format!("all but the newest of PostgreSQL's records that wait on members: {why}"));
+            not_searched.push(format!(
+                "PostgreSQL's records that are still waiting on members, except the newest: {why}"
+            ));
         }
         let deadline = (Instant::now() + STORE_TIME).min(call.deadline - MARGIN);
         let newest = ctx.state();

@@ -13,7 +13,7 @@ const HOST_BYTES_MAX: usize = 253;
 
 pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     if !(1..=HOSTS_MAX).contains(&wire.len()) {
-        return Err(BadField::new("postgres_hosts", "names 1 to 32 hosts"));
+        return Err(BadField::new("postgres_hosts", "must name 1 to 32 hosts"));
     }
     let is_odd = |host: &String| {
         let fits = (1..=HOST_BYTES_MAX).contains(&host.len());

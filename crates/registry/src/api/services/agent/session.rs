@@ -41,7 +41,8 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
-/// The most reports that are proposed at once, and the most that are queued. An agent runs this many steps at once.
+/// The most reports that are proposed at once, and the most that are queued. It equals the number of steps that an
+/// agent can run at once.
 const REPORTS_MAX: usize = 64;
 /// The first message must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -334,7 +335,7 @@ impl Session {
         (has_work || config.restart_for_update).then_some(config)
     }
 
-    /// Proposes facts that differ from State's; heartbeats alone never reach the log.
+    /// Proposes the agent's facts if they differ from those in State. Unchanged facts never reach the log.
     async fn transition(&self, latest: &SessionFacts) -> Result<(), Status> {
         let Some(facts) = &latest.facts else {
             return Ok(());

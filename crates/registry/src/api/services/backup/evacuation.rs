@@ -89,7 +89,8 @@ pub(super) async fn upgrade(
     let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
     policy::decide(&state, &call.caller, call.action(), None)?;
     if wire.accept_differences && wire.tenants.len() != 1 {
-        let why = "can leave out tables and rows, so an upgrade takes it for one tenant at a time; name that tenant";
+        let why = "can leave out tables and rows, so an upgrade allows it for only one tenant at a time; \
+                   name that tenant";
         return Err(BadField::new("accept_differences", why).into());
     }
     let command = Command::Evacuate(Start {

@@ -107,8 +107,8 @@ pub(crate) async fn sync(
         return Err(error::status(Reason::PermissionDenied, "only an agent makes this call", &[]));
     };
     let order = convert::online::hold_from_wire(agent, wire)?;
-    // Read linearizably: an older State may show the tenant's writes as still held for the switch, although the hold
-    // has ended.
+    // Read linearizably: an older State may show that the tenant's writes are still held for the switch, although the
+    // hold has ended.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;

@@ -357,7 +357,7 @@ mod tests {
             if !verb.is_subcommand_required_set() {
                 let help = verb.clone().render_long_help().to_string();
                 assert!(help.contains("Examples:\n  reeve "), "{path} has no example");
-                assert!(verb.get_about().is_some(), "{path} does not say what it does");
+                assert!(verb.get_about().is_some(), "{path} has no description");
             }
         });
         command().debug_assert();

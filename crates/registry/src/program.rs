@@ -136,7 +136,7 @@ fn status(error: &anyhow::Error) -> u8 {
 fn start() -> anyhow::Result<()> {
     use_small_pages();
     let cli = Cli::parse();
-    leave_no_core().context("limiting core files")?;
+    leave_no_core().context("cannot disable core dumps")?;
     mutant::check(std::env::var("REEVE_MUTANT").ok().as_deref()).map_err(anyhow::Error::msg)?;
     release::check_pretence(std::env::var("REEVE_PRETEND_VERSION").ok().as_deref())
         .map_err(anyhow::Error::msg)?;
@@ -208,7 +208,7 @@ mod tests {
         };
         assert_eq!(ended(ErrorKind::InvalidData), 70);
         assert_eq!(ended(ErrorKind::Unsupported), 70);
-        assert_eq!(ended(ErrorKind::AddrInUse), 1, "the port may be free by then");
+        assert_eq!(ended(ErrorKind::AddrInUse), 1, "the port may be free at the next start");
         assert_eq!(status(&anyhow::anyhow!("no such setting")), 1);
     }
 }

@@ -134,8 +134,8 @@ impl FromStr for Timestamp {
             (None, None) => return Err(format!("it has no offset or time zone; {EXAMPLES}")),
         };
         let instant = zone.to_ambiguous_timestamp(DateTime::from_parts(pieces.date(), time)).unambiguous();
-        let instant =
-            instant.map_err(|_| "the clocks changed then, so it occurred twice or never; add its offset")?;
+        let instant = instant
+            .map_err(|_| "the clocks changed, so that local time occurred twice or never; add its offset")?;
         Timestamp::new(instant)
     }
 }

@@ -1,4 +1,4 @@
-//! Verifies the audit stores as `reeve audit verify` does, and compares their last checkpoint with State's.
+//! Verifies the audit stores as `reeve audit verify` does, and compares their last checkpoint with the one in `State`.
 
 use std::collections::BTreeSet;
 

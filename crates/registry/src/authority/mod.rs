@@ -38,7 +38,7 @@ pub const ROOT_CA_KEY: &str = "cluster/root_ca_key";
 /// The associated data of the fleet's encrypted audit key.
 pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 
-/// A cloneable handle.
+/// A cloneable handle for encrypting secrets and signing certificates.
 #[derive(Clone)]
 pub struct Authority {
     root: Arc<KeyRing>,

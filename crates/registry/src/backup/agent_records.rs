@@ -15,7 +15,7 @@ use crate::authority::seal_new_key;
 use crate::keys::KeyProvider;
 use reeve_consensus::mutant::Mutant;
 
-/// The most files in one folder. `FILE_BYTES_MAX` limits the size of each.
+/// The maximum number of record files in one folder.
 const FILES_MAX: usize = 10_000;
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The extension of record files.

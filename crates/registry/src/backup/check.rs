@@ -1,4 +1,4 @@
-//! Verifies a backup: every block, State against its hash, and every audit chain up to its head.
+//! Verifies a backup: the checksum of every block, the hash of the state, and every audit chain up to its head.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -94,7 +94,7 @@ pub enum BackupError {
     /// An operation on a file or folder failed.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
-    #[error("it cannot be written or read: {0}")]
+    #[error("the snapshot cannot be written or read: {0}")]
     Io(#[from] io::Error),
     #[error(transparent)]
     Archive(#[from] ArchiveError),

@@ -227,7 +227,7 @@ fn fill_archive(
     match archive.gap()? {
         None => Ok(()),
         Some((from, to)) => {
-            Err(BackupError::Odd(format!("revisions {from} to {to} did not reach the new archive")))
+            Err(BackupError::Odd(format!("revisions {from} to {to} are missing from the new archive")))
         }
     }
 }

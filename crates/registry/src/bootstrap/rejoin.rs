@@ -201,7 +201,7 @@ fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
     let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
     if let Some(inside) = needed.iter().find(|file| file.starts_with(&config.data_dir)) {
         bail!(
-            "{} is inside data_dir, all of which is set aside; move it elsewhere first, and update the \
+            "{} is inside data_dir, which will be quarantined; move the file elsewhere first, and update the \
              configuration",
             inside.display()
         );

@@ -38,7 +38,7 @@ impl Default for Backup {
 }
 
 impl Backup {
-    /// For how long a backup is kept while later ones succeed. `None` if none are taken.
+    /// How long a backup is kept, assuming that later backups succeed. `None` if no backups are scheduled.
     pub fn kept_ms(&self) -> Option<u64> {
         let by_count = self.every_ms.saturating_mul(self.keep as u64);
         let kept = if self.keep_ms == 0 { by_count } else { by_count.min(self.keep_ms) };

@@ -112,7 +112,7 @@ impl Rate {
     pub(crate) const fn new(per_second: u32, burst: u32) -> Rate {
         let (Some(per_second), Some(burst)) = (NonZeroU32::new(per_second), NonZeroU32::new(burst)) else {
             // The defaults below call this at compile time, so a zero fails the build.
-            panic!("a rate of nothing");
+            panic!("a rate and its burst must not be zero");
         };
         Rate { per_second, burst }
     }

@@ -163,7 +163,7 @@ fn invalid_alert_settings_are_reported_by_field() {
 }
 
 #[test]
-fn backup_settings_alone_load_from_a_nodes_file_and_the_environment() {
+fn the_backup_section_loads_on_its_own_from_a_file_and_the_environment() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("registry.toml");
     std::fs::write(&path, "cluster = \"hospital\"\n[backup.s3]\nendpoint = \"https://a\"\nregion = \"r\"\n")

@@ -50,7 +50,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     }
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation is postponed"),
     };
     // Evaluate again after the confirmation: the State now includes all that earlier leaders committed.
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {

@@ -39,7 +39,7 @@ async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     };
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; raising the cluster version waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; the cluster version is not raised"),
     };
     info!(to = order.to, from = published.state.cluster.version, "raising the cluster version");
     match policy::propose(node, permit, Command::RaiseVersion(order), TIMEOUT).await {

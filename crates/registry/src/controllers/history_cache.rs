@@ -27,7 +27,7 @@ type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
 /// A member and a tenant. `None` means all of the member's tenants.
 type Key = (Name, Option<TenantId>);
 
-/// A cloneable handle.
+/// A cloneable handle on the cache.
 #[derive(Clone, Default)]
 pub struct HistoryCache(Shared<BTreeMap<Key, (Instant, Answer)>>);
 

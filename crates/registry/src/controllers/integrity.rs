@@ -19,7 +19,7 @@ use crate::{NodeContext, policy};
 const EVERY: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cloneable handle.
+/// A cloneable handle on one node's integrity reports and requests.
 #[derive(Clone, Default)]
 pub struct IntegrityTracker {
     reports: Shared<Reports>,
@@ -79,7 +79,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             .integrity
             .with_reports(|reports| integrity::plan(&node.consensus.published().state, reports, wall()));
         for change in changes {
-            info!(member = %change.member, found = ?change.found, ended = ?change.ended, "a member's damage has changed");
+            info!(member = %change.member, found = ?change.found, ended = ?change.ended, "the damage that a member reports has changed");
             if let Err(error) = propose(&node, change).await {
                 warn!(error, "the damage was not recorded; the leader keeps trying");
             }

@@ -46,7 +46,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Requests the checks that have begun or were lost, and returns those that have ended.
+/// Asks the members to run each check that is new or was lost. Returns the checks that have ended.
 fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -> Vec<EndCheck> {
     let before = std::mem::take(requested);
     let mut ended = Vec::new();

@@ -74,7 +74,7 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
     let permit = match policy::for_controller(&context.consensus).await {
         Ok(permit) => permit,
         Err(error) => {
-            warn!(%error, "leadership is not confirmed; rollouts wait");
+            warn!(%error, "leadership is not confirmed; rollouts are postponed");
             return Round::Failed;
         }
     };

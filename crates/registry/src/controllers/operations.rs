@@ -65,7 +65,7 @@ async fn round(node: &NodeContext, led: &mut LeaderTenure) {
     // Confirm leadership first: a deposed leader may not know yet that it was replaced.
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; operations wait"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; operations are postponed"),
     };
     for command in due {
         if let Err(error) = policy::propose(node, permit.clone(), command, TIMEOUT).await {

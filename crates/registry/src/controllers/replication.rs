@@ -62,7 +62,9 @@ pub async fn advance_replication(context: &NodeContext, group: &Name) {
 async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()>) {
     let permit = match policy::for_controller(&context.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, %group, "leadership is not confirmed; replication waits"),
+        Err(error) => {
+            return warn!(%error, %group, "leadership is not confirmed; the transition is postponed");
+        }
     };
     for _ in 0..TRANSITIONS_MAX {
         let Some(order) = next_transition(&context, &group) else {
@@ -79,7 +81,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
                         count_promotion(&context, &group);
                     }
                 }
-                Err(refusal) => debug!(%group, action, %refusal, "the transition is planned again"),
+                Err(refusal) => debug!(%group, action, %refusal, "the transition was refused; replanning"),
             },
             Err(error) => return warn!(%error, %group, action, "the transition was not committed"),
         }

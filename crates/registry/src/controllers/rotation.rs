@@ -53,7 +53,7 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     }
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; credential rotation waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; credential rotation is postponed"),
     };
     for tenant in due {
         let Some(order) = order(node, state, &tenant, settings.grace_ms) else {

@@ -27,9 +27,9 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         let Some(report) = detector.round(&published.state, &node.liveness.own()) else {
             continue;
         };
-        info!(began = ?report.began, ended = ?report.ended, "the silent members have changed");
+        info!(began = ?report.began, ended = ?report.ended, "members have stopped or resumed sending heartbeats");
         if let Err(error) = propose(&node, report).await {
-            warn!(error, "the silent members were not recorded; the leader keeps trying");
+            warn!(error, "the list of unresponsive members was not updated; the leader keeps trying");
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::{NodeContext, policy};
 const EVERY: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cloneable handle.
+/// A cloneable handle on one node's usage reports and queued questions.
 #[derive(Clone, Default)]
 pub struct UsageTracker {
     reports: Shared<Reports>,
@@ -100,7 +100,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             .usage
             .with_reports(|reports| shortage::plan(&node.consensus.published().state, reports, wall()));
         for change in changes {
-            info!(group = %change.group, shortage = ?change.shortage, "a group's shortage has changed");
+            info!(group = %change.group, shortage = ?change.shortage, "a group's resource shortage has changed");
             if let Err(error) = propose(&node, change).await {
                 warn!(error, "the shortage was not recorded; the leader keeps trying");
             }

@@ -101,7 +101,7 @@ impl Follower {
         let error = self.follow(keys, pending.is_some()).err();
         let error = error.map_or_else(String::new, |error| format!("{error:#}"));
         if !error.is_empty() && error != self.report.error {
-            warn!(error, "this node cannot follow a change of keys; retrying");
+            warn!(error, "this node cannot switch to the new keys; retrying");
         }
         self.report.error = error;
         true

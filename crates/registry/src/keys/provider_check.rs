@@ -64,7 +64,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
             Err(_) => "the check crashed; see the node's log".to_owned(),
         };
         if !error.is_empty() {
-            warn!(error, "the key provider does not open the key ring; do not restart this node");
+            warn!(error, "the key provider cannot decrypt the key ring; do not restart this node");
             due = Instant::now() + WHILE_FAILING;
         }
         let is_news = error.is_empty() != reported.is_empty()

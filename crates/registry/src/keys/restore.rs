@@ -47,8 +47,9 @@ pub fn finish(ring: &KeyRing, state: &mut State, newest: Option<Arc<Ring>>) -> R
     let is_kept = |id: &String| *id == current || newest.as_ref().is_some_and(|ring| ring.key(id).is_some());
     if let Some(id) = needs::secrets(state).into_keys().find(|id| !is_kept(id)) {
         return Err(Error::Locked(format!(
-            "the backup or the agents' records hold secrets under key {id}, which no key ring at hand has; give \
-             the recovery key or a newer backup, or leave out the records of agents that were offline"
+            "the backup or the agents' records hold secrets under key {id}, which is in none of the available \
+             key rings; give the recovery key or a newer backup, or leave out the records of agents that were \
+             offline"
         )));
     }
     match newest {

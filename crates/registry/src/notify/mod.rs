@@ -57,9 +57,9 @@ enum DeliveryError {
     Settings(String),
     #[error(transparent)]
     Request(RequestError),
-    #[error("it responded with {0}")]
+    #[error("the webhook responded with {0}")]
     Refused(StatusCode),
-    #[error("it responded with {0} and asked for a pause")]
+    #[error("the webhook responded with {0} and asked for a pause")]
     Busy(StatusCode, Duration),
     #[error("leadership is not confirmed: {0}")]
     NoLeader(String),

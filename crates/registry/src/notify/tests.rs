@@ -118,7 +118,7 @@ fn state_changes_are_delivered_in_order_including_resolutions() {
     }
     let mut together = delivered.pop().unwrap();
     together.sort();
-    assert_eq!(together, ["vn-1", "vn-2"], "alerts that changed at one revision go together");
+    assert_eq!(together, ["vn-1", "vn-2"], "alerts that changed at one revision are delivered together");
     assert_eq!(delivered, [["vn-0"]]);
 }
 

@@ -409,7 +409,7 @@ mod tests {
             let (name, permission) = (row.name, row.permission);
             assert!(
                 row.words.is_some() || !is_change(permission),
-                "{name} is a change: can it lose data, or hand data out?"
+                "{name} is a change, so its row needs a description and must state whether it loses or discloses data"
             );
             assert!(permission != Action::DeleteTenant || row.groups.contains(&DESTROY), "{name}");
             assert!(permission != Action::ExportTenant || row.groups.contains(&DATA), "{name}");

@@ -10,11 +10,11 @@ use reeve_domain::values::Name;
 use reeve_pki::{Kind, Peer, SpiffeId};
 use serde::{Deserialize, Serialize};
 
-/// One caller. Without an identity it may only present a join token.
+/// One caller. A caller without an identity may only present a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     spiffe: Option<SpiffeId>,
-    /// The identity as State knows it; empty without one.
+    /// The caller's principal id in the State. Empty if the caller has no identity.
     id: Arc<str>,
     /// SHA-256 of the certificate that it presented.
     pub certificate: Option<Hash>,
@@ -85,7 +85,7 @@ impl Caller {
         self.issued.is_some_and(|issued| issued.plus_millis(1_000) < then)
     }
 
-    /// The identity as State knows it; empty without one.
+    /// The caller's principal id in the State. Empty if the caller has no identity.
     pub fn id(&self) -> &Arc<str> {
         &self.id
     }

@@ -95,7 +95,8 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
                 | Rpc::UsageGetLoadHistory
         ),
     };
-    let why = "this API token is limited to tenants, and the call is about more than those; use a token without that limit";
+    let why =
+        "this API token is limited to some tenants, and this call is not; use a token without that limit";
     is_allowed.then_some(()).ok_or(why)
 }
 

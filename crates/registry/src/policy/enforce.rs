@@ -369,7 +369,7 @@ impl Tally<'_> {
             if let Verdict::Forbidden(policy) = verdict {
                 let message = format!(
                     "policy {policy} forbids you {} on this tenant, and the change would get around that; \
-                     ask a person whom the policy allows it",
+                     ask a person whom the policy allows to do it",
                     action.name
                 );
                 return Err(Denied::Policy { policy, message });

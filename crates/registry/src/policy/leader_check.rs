@@ -34,7 +34,7 @@ struct ForwardedCaller {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
     /// Omitted unless policies apply. Older nodes reject unknown fields, but policies apply only once every node knows
-    /// this one.
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     call: Option<CheckedCall>,
 }

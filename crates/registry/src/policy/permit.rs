@@ -76,7 +76,7 @@ impl Denied {
         Denied::Policy {
             policy: policy.clone(),
             message: format!(
-                "policy {policy} hides some of the tenants that this concerns; name only tenants that you can see"
+                "policy {policy} hides some of the tenants that this call concerns; name only tenants that you can see"
             ),
         }
     }

@@ -119,7 +119,7 @@ async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String
         }
     }
     let (caller, action) = (kind.caller.as_str(), kind.action);
-    tracing::info!(caller, %address, action, why, "a refused call is not in the audit log");
+    tracing::info!(caller, %address, action, why, "a refused call could not be written to the audit log");
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(super) fn is_exempt(name: &str) -> bool {
     [Action::Join, Action::KnowSelf, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
 }
 
-/// Whether the action is allowed regardless of policies, so that they cannot lock out the last admin.
+/// Whether the action is allowed regardless of policies, so that no policy can lock out the last admin.
 pub fn is_safeguarded(state: &State, principal: &str, name: &str) -> bool {
     (name == POLICY_APPLY || name == POLICY_REMOVE || name == Action::ReadAccess.as_str())
         && is_last_resort(state, principal, wall().max(state.clock))

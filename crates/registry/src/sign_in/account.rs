@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_info_without_groups_never_confirms_a_member() {
+    fn user_info_without_groups_does_not_confirm_a_role_that_came_from_a_group() {
         let check = |listed| Account::of_user_info(&Sso::default(), &json!({"sub": "1"}), listed, true);
         assert!(check(true).is_ok_and(|account| account.role.is_err()));
         assert!(matches!(check(false), Err(Error::Unavailable(_))));

@@ -34,7 +34,8 @@ impl<'a> Client<'a> {
         digest::of(&(&self.sso.issuer, self.id))
     }
 
-    /// Posts a form. The client authenticates in the form or in the header, but not both, which Okta refuses.
+    /// Posts a form. The client authenticates either in the form or in the header, because Okta refuses a request that
+    /// does both.
     pub async fn post(&self, issuer: &Issuer, endpoint: &str, form: &[(&str, &str)]) -> Result<Value, Error> {
         let url = issuer.endpoint(endpoint)?;
         let secret = self.secret().await?;

@@ -6,7 +6,8 @@ use reeve_domain::State;
 use reeve_domain::access::identity::profile;
 use unicode_normalization::UnicodeNormalization;
 
-/// The principals whose id, user name, full name or address is `text`, or else those whose name has all its words.
+/// The principals whose id, user name, full name or address is `text`. If there are none, those whose full name
+/// contains every word of `text`.
 pub fn find(state: &State, text: &str) -> BTreeSet<String> {
     let wanted = fold(text);
     if wanted.is_empty() {

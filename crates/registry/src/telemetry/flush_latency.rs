@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_flush_in_a_hundred_is_left_out_and_old_ones_are_forgotten() {
+    fn p99_ignores_the_slowest_flush_in_a_hundred_and_forgets_old_flushes() {
         let recent = RecentFlushes::default();
         assert_eq!(recent.p99(), None);
         let ms = Duration::from_millis;

@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_removed_row_is_no_longer_exported() {
         let (table, mut registry) = (GaugeTable::<1>::default(), Registry::default());
-        registry.register("agents", "of whom", table.clone());
+        registry.register("agents", "A test gauge", table.clone());
         let row = |name: &str, value| ([("agent", name.to_owned())], value);
         table.show([row("a", 1), row("b", 2)].into());
         table.show([row("b", 3)].into());

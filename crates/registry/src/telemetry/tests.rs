@@ -58,7 +58,10 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     assert_eq!(urls, wanted.collect());
 
     let pages: BTreeSet<String> = names("docs/runbooks", ".md").filter(|name| name != "README").collect();
-    assert_eq!(pages, expected, "pages, and alerts with their symptoms");
+    assert_eq!(
+        pages, expected,
+        "every alert and symptom must have a runbook page, and no other page may exist"
+    );
 }
 
 /// Each alert has a stub page that links to a section of a runbook. Returns that runbook's name and the section's
@@ -90,7 +93,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
             let known = [format!("## reeve {noun} {verb}"), format!("## reeve {noun}\n")];
             assert!(
                 known.iter().any(|known| verbs.contains(known)),
-                "docs/runbooks/{name}.md says reeve {command}"
+                "docs/runbooks/{name}.md uses an unknown command: reeve {command}"
             );
         }
     }
@@ -110,8 +113,8 @@ fn every_alert_rule_has_a_firing_and_a_silent_test() {
             };
         }
     }
-    assert_eq!(fires, alerts, "alerts that a test makes fire");
-    assert_eq!(silent, alerts, "alerts that a test sees silent");
+    assert_eq!(fires, alerts, "every alert needs a test in which it fires");
+    assert_eq!(silent, alerts, "every alert needs a test in which it does not fire");
 }
 
 const OF_NODES: &str = "deploy/prometheus/reeve-registry.rules.yml";
@@ -125,7 +128,7 @@ fn rules() -> String {
 /// The agent's metrics, from the reference page. A test in the agent keeps that list current.
 fn agents() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
-    let (_, listed) = listed.split_once("\n## An agent\n").expect("both programs are on the page");
+    let (_, listed) = listed.split_once("\n## An agent\n").expect("the page has a section for agents");
     let (listed, _) = listed.split_once("\n## A service\n").unwrap_or((listed, ""));
     names_with_prefix(listed, "reeve_")
 }
@@ -133,7 +136,7 @@ fn agents() -> BTreeSet<String> {
 /// The client's metrics, from the reference page.
 fn clients() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
-    let (_, listed) = listed.split_once("\n## A service\n").expect("services are on the page");
+    let (_, listed) = listed.split_once("\n## A service\n").expect("the page has a section for services");
     names_with_prefix(listed, "reeve_")
 }
 

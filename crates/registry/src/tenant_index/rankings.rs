@@ -11,7 +11,7 @@ use reeve_domain::monitoring::top_tenants::By;
 const SHARED_FOR: Duration = Duration::from_secs(2);
 /// A ranking is forgotten when no page has used it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
-/// The most ids in all rankings together. The least recently used ranking goes first.
+/// The most ids in all rankings together. The least recently used ranking is evicted first.
 const IDS_MAX: usize = 2_000_000;
 
 /// All tenants at one moment, the highest load first.

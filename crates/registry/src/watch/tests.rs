@@ -39,7 +39,7 @@ async fn a_stream_that_starts_at_a_future_revision_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_slow_consumer_gets_lagged_with_a_resume_point() {
+async fn a_slow_consumers_stream_ends_with_a_resume_point() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
@@ -159,7 +159,7 @@ mod as_etcd_did {
             fill(&hub, until..=until);
             fill(&hub, 1..=until);
         }
-        // After a gap the window restarts, and nothing before the gap is delivered.
+        // A stream that starts after revision 10 receives only the revisions from 11 on.
         fill(&hub, 11..=12);
         assert_eq!(revision(&mut stream).await, 11);
         assert_eq!(revision(&mut stream).await, 12);

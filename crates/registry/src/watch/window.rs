@@ -59,7 +59,7 @@ impl Batch {
 /// The requested start is older than the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "changes before revision {oldest} are compacted; list everything again, and watch from that revision"
+    "changes before revision {oldest} are compacted; list everything again, and watch from the listing's revision"
 )]
 pub struct Compacted {
     /// The oldest revision that is still available.

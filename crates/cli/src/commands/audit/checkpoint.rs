@@ -92,7 +92,7 @@ pub async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         }
         if began.elapsed() > session.wait_timeout() {
             let failure =
-                Failure::new(Exit::TimedOut, "the checkpoint is not written yet", "the leader goes on");
+                Failure::new(Exit::TimedOut, "the checkpoint is not written yet", "the leader keeps trying");
             return Err(failure.fix("follow it with `reeve audit status`"));
         }
         tokio::time::sleep(POLL).await;
@@ -208,7 +208,7 @@ impl Verification {
         let mut lines = vec![("verified", format!("{last}; every {}", rough(self.every_ms)))];
         let heading = if self.accepted { "accepted problems" } else { "problems" };
         let first = self.first_problem.as_ref();
-        lines.extend(first.map(|first| (heading, format!("{}, the first: {first}", self.problems))));
+        lines.extend(first.map(|first| (heading, format!("{}; the first is: {first}", self.problems))));
         lines.extend(self.error.clone().map(|error| ("not verified", error)));
         lines
     }

@@ -114,7 +114,7 @@ async fn write_shard(
             Ok(()) if attempt < ATTEMPTS_MAX => {}
             Ok(()) => {
                 let why = format!(
-                    "no node returned the records after {}; the shard ends at record {}",
+                    "no node returned anything after record {}; the shard ends at record {}",
                     last.sequence, head.sequence
                 );
                 return Err(odd(shard, why));

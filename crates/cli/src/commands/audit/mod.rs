@@ -36,7 +36,7 @@ pub struct Audit {
 }
 
 #[derive(Debug, Subcommand)]
-#[allow(clippy::large_enum_variant, reason = "there is one for each run")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists per run")]
 enum Verb {
     Search(search::Args),
     Tail(tail::Args),

@@ -87,7 +87,7 @@ async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<E
     while let Some(answer) = stream.message().await? {
         let Some(record) = answer.record else { continue };
         records.push_back(Entry::of(&record_of(record)?)?);
-        // More arrive if records were added meanwhile, or if an older node ignored `newest`.
+        // More than `newest` records arrive if some were added meanwhile, or if an older node ignored that limit.
         if records.len() as u64 > newest {
             records.pop_front();
         }

@@ -78,7 +78,7 @@ fn an_error_names_the_line() {
     assert_eq!(error, "line 2: shard fleet: found record 4 where 2 was expected");
     let loose = text.replacen(",\"sequence\":1", ", \"sequence\":1", 1);
     let error = check(loose.as_bytes()).unwrap_err().to_string();
-    assert!(error.starts_with("line 1, after nothing: "), "{error}");
+    assert!(error.starts_with("line 1, after the start of the file: "), "{error}");
 }
 
 #[test]

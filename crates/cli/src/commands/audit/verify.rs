@@ -162,7 +162,7 @@ impl ExportVerifier<'_> {
         let after = match (&self.current, self.heads.last()) {
             (Some((shard, verifier)), _) => format!("shard {shard} record {}", verifier.head().sequence),
             (None, Some((shard, _))) => format!("the head of shard {shard}"),
-            (None, None) => "nothing".to_owned(),
+            (None, None) => "the start of the file".to_owned(),
         };
         VerifyError::Line { line: self.line, after, why: why.into() }
     }

@@ -216,7 +216,8 @@ impl Verified {
         if let Some(store) = &self.store {
             let last = store.last_checkpoint.as_ref().map_or("none".to_owned(), Shown::line);
             session.say(&format!(
-                "read {} checkpoints, {} records of the registry, and {} of PostgreSQL in {} segments\nlast checkpoint: {last}",
+                "read {} checkpoints, {} registry records, and {} PostgreSQL records in {} segments\n\
+                 last checkpoint: {last}",
                 store.checkpoints, self.summary.records, store.database_records, store.segments
             ));
         }

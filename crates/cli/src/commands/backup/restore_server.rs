@@ -103,7 +103,7 @@ fn only<'a>(archives: &'a [String], wanted: &str) -> Result<&'a str, Failure> {
             format!("group {wanted} has more than one WAL archive"),
             several.join(", "),
         )
-        .fix("name one; of two that differ only in their last number, the higher is the newer")),
+        .fix("name one; if two differ only in their last number, the higher number is newer")),
     }
 }
 

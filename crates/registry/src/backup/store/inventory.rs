@@ -9,7 +9,7 @@ use reeve_storage::store::{Reason, StoreError};
 use super::names::ObjectKind;
 use super::{BackupStore, BackupStoreError, Slot};
 
-/// The most objects of one cluster. Listing more is an error.
+/// The maximum number of objects that one cluster may have in the store. The listing fails if it finds more.
 const OBJECTS_MAX: usize = 10_000;
 /// The most objects deleted in one round. The next round continues.
 const GONE_MAX: usize = 100;

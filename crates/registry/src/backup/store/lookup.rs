@@ -1,4 +1,5 @@
-//! Finds, verifies and downloads the backup that a URL names, or the newest below it, without a node.
+//! Finds, verifies and downloads a backup without a running node. The URL names either a backup, or a prefix whose
+//! newest backup is used.
 
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -230,7 +230,7 @@ impl BackupStore {
         }
     }
 
-    /// Creates a slot's completion marker. Returns false if another backup already has it.
+    /// Creates a slot's completion marker. Returns false if the slot is already marked for another backup.
     async fn mark(&self, slot: Slot, mark: &CompletionMarker) -> Result<bool, BackupStoreError> {
         let bytes = serde_json::to_vec(mark).map_err(|error| BackupStoreError::Ended(error.to_string()))?;
         let mode = match Mutant::OverwriteMark.is_planted() {

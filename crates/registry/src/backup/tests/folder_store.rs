@@ -82,7 +82,7 @@ async fn retention_keeps_the_newest_backups_and_ignores_foreign_objects() {
 
     let seen = store.inventory().await.unwrap();
     assert_eq!((seen.newest(), seen.kept()), (Some(Slot(1_000_000_030_000)), 3));
-    // Three objects go: the older release's two, and the unmarked file of a node that crashed.
+    // Three objects are deleted: the older release's two, and the unmarked file of a node that crashed.
     assert_eq!(store.tidy(&seen, 2, Slot(0)).await.unwrap(), 3);
     assert_eq!(store.sweep_uploads(&seen).await.unwrap(), 1);
     let left = names(&folder);
@@ -105,7 +105,7 @@ async fn a_slot_is_marked_once_and_only_for_a_complete_backup() {
     };
     let before = (names(dir.path()), std::fs::read(dir.path().join(&name)).unwrap());
     let again = keep(&store, 1_000_000_000_000, 2, false).await.unwrap();
-    assert_eq!(again, SlotOutcome::Theirs, "a backup took another's place");
+    assert_eq!(again, SlotOutcome::Theirs, "the second backup replaced the first");
     let after = (names(dir.path()), std::fs::read(dir.path().join(&name)).unwrap());
     assert!(before == after);
 
@@ -138,7 +138,7 @@ async fn the_newest_backup_in_a_folder_is_found_without_a_node() {
 }
 
 #[test]
-fn a_slot_holds_one_period() {
+fn a_slot_is_the_start_of_its_period() {
     assert_eq!(Slot::of(7_199_999, 3_600_000), Slot(3_600_000));
     assert_eq!(Slot::of(7_200_000, 3_600_000), Slot(7_200_000));
 }

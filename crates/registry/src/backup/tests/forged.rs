@@ -39,7 +39,7 @@ fn changed_moved_repeated_or_missing_blocks_are_refused() {
         ("moved", |frames| frames.swap(2, 3)),
         ("left out", |frames| drop(frames.remove(2))),
         ("of another kind", |frames| frames[2].kind = FrameKind::Changes),
-        ("without a foot", |frames| drop(frames.pop())),
+        ("without a footer", |frames| drop(frames.pop())),
     ];
     for (how, tamper) in tampered {
         let message = refused(&rewritten(&file, tamper));

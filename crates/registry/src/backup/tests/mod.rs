@@ -44,7 +44,7 @@ fn a_flipped_bit_is_located_even_without_the_key() {
             // The reported offset is the start of the damaged frame, even if the flip made its length larger.
             Err(BackupError::Damaged { at, .. }) => {
                 let byte = byte as u64;
-                assert!(at <= byte && byte < at + (1 << 20), "byte {byte} was found at {at}");
+                assert!(at <= byte && byte < at + (1 << 20), "damage at byte {byte} was reported at {at}");
             }
             other => panic!("byte {byte}: {other:?}"),
         }

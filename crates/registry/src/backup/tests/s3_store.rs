@@ -278,7 +278,7 @@ async fn only_one_of_two_concurrent_backups_is_kept() {
     let (one, two) = tokio::join!(keep(&one, slot, 1, false), keep(&two, slot, 2, false));
     simulated::PLANTED.set(None);
     let kept = [one.unwrap(), two.unwrap()];
-    assert!(!kept.contains(&SlotOutcome::Theirs), "the mutant went unnoticed: {kept:?}");
+    assert!(!kept.contains(&SlotOutcome::Theirs), "the injected bug had no effect: {kept:?}");
 }
 
 #[tokio::test]
@@ -367,7 +367,7 @@ async fn a_backup_that_reads_back_damaged_is_not_marked() {
     simulated::PLANTED.set(Some(Mutant::MarkUnread));
     let kept = keep(&store, FIRST, 1, false).await;
     simulated::PLANTED.set(None);
-    assert!(kept.is_ok(), "the mutant went unnoticed: {kept:?}");
+    assert!(kept.is_ok(), "the injected bug had no effect: {kept:?}");
 }
 
 #[tokio::test]

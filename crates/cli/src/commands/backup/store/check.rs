@@ -70,7 +70,7 @@ pub(super) async fn run(
         Err(Failure {
             reason: Some(ErrorReason::ClusterVersionTooLow | ErrorReason::UnknownField), ..
         }) => {
-            session.say("note: members can test a store only from cluster version 10 on");
+            session.say("note: the members did not test the store; that needs cluster version 10 or later");
             return Ok(Vec::new());
         }
         Err(failure) => return Err(failure),

@@ -98,7 +98,8 @@ fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
-            "region {region} had no capacity for a {class_name} tenant, but has now; retry with a new request_id"
+            "region {region} had no capacity for a {class_name} tenant, but has capacity now; \
+             retry with a new request_id"
         );
     }
     let mut each = obstacles(state, region, class).map(|(group, why)| format!("{group} {why}"));
@@ -130,19 +131,19 @@ pub(super) fn no_tenant_at(text: &str, revision: Revision, is_stale: bool) -> St
     error::status(Reason::TenantNotFound, message, &metadata)
 }
 
-/// No leader decided the request in time.
+/// The error for a request that no leader handled in time.
 pub(super) fn no_leader() -> Status {
     let message = "no leader was found in time; retry with the same request_id";
     error::retry(Reason::NoLeader, message, LEADER_PAUSE)
 }
 
-/// This node is about to stop.
+/// The error for a request that reaches this node while it is stopping.
 pub(super) fn stopping() -> Status {
     let message = "this node is stopping; try another node";
     error::status(Reason::NodeStopping, message, &[])
 }
 
-/// This node has not caught up to what was asked for.
+/// The error for a request that needs a newer State than this node has.
 pub(super) fn behind(message: impl Into<String>) -> Status {
     error::retry(Reason::NotCaughtUp, message, LEADER_PAUSE)
 }

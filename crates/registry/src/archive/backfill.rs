@@ -1,4 +1,4 @@
-//! Fetches the ranges that this node's archive lacks from peers, after a snapshot install or a quarantine.
+//! Fetches from peers the ranges that this node's archive lacks after a snapshot install or a quarantine.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::NodeContext;
 use crate::node::peer_rpc::fetch_changes;
 use reeve_consensus::NodeRole;
 
-/// How often to look for gaps without a notification, to retry what no peer could supply.
+/// How often to look for gaps even without a notification. This retries the ranges that no peer could supply.
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Fills gaps until `stop` is cancelled.

@@ -18,14 +18,14 @@ const RECORDS_MAX: usize = 32_768;
 pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
-    /// The shards that had no pending entries before this write. The entries of other shards go to disk with the
-    /// earlier write that lists those shards.
+    /// The shards that had no pending entries before this write. Any other shard is listed by an earlier write, and its
+    /// new entries go to disk with that one.
     pub shards: Vec<String>,
     /// The record of which revisions the archive holds. It is stored once these shards' entries are written.
     pub known: Coverage,
 }
 
-/// The pending writes, oldest first, so that index writes are spread over time as the original writes were.
+/// The pending writes, oldest first. Handling them in that order spreads the index writes out over time.
 #[derive(Default)]
 pub(super) struct Backlog {
     owed: VecDeque<PendingWrite>,

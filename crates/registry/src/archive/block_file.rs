@@ -1,4 +1,4 @@
-//! The append-only file of blocks. Each is written once, and the store records its extent.
+//! The append-only file of blocks. Each block is written once, and the store records its extent.
 //!
 //! ```text
 //! append ─► write at the end ─► fdatasync ─► return the extent for the store to record
@@ -28,7 +28,8 @@ impl Extent {
         [&self.offset.to_be_bytes()[..], &self.len.to_be_bytes()].concat()
     }
 
-    /// Returns `None` if `bytes` is an inline block. A block is always longer than an extent's 12 bytes.
+    /// Returns `None` if `bytes` is a block that is stored inline in sled. Such a block is always longer than the 12
+    /// bytes of an extent.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
         let (offset, len) = bytes.split_first_chunk()?;
         Some(Extent { offset: u64::from_be_bytes(*offset), len: u32::from_be_bytes(len.try_into().ok()?) })

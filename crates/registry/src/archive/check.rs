@@ -1,6 +1,6 @@
 //! Verifies the archive: every block decrypts, every audit chain links up, and both indexes are complete.
 //!
-//! sled was seen to drop entries silently when a bit of its file flips.
+//! The check is needed because sled can silently drop entries when a bit of its file flips.
 //!
 //! Lost revisions are recorded as gaps and fetched from a peer. A lost index entry is rebuilt from its block.
 
@@ -17,8 +17,8 @@ const BLOCKS_AT_ONCE: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub struct CheckCursor {
     next: u64,
-    /// Each shard's last record since the most recent gap. Each step clones the map, and every tenant has a shard, so
-    /// it must be cheap to clone.
+    /// Each shard's last record since the most recent gap. The map must be cheap to clone, because each step clones it
+    /// and it has an entry for every tenant.
     chains: OrdMap<String, (u64, Hash)>,
     pub bytes: u64,
     pub is_done: bool,

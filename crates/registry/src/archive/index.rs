@@ -4,7 +4,8 @@
 //! note ─► memory ─ write_down, one shard at a time ─► `pages`: (shard, sequence / 64) → up to 64 revisions
 //! find ◄─ memory, then `pages`, then `audit`: (shard, sequence) → revision, the format of older releases
 //! ```
-//! A tenant's records come in bursts. Onboarding writes about nine within seconds, and they cost one write to sled.
+//! A tenant's records come in bursts: onboarding writes about nine within seconds. Collecting their entries in memory
+//! turns such a burst into one write to sled.
 //! The index is neither encrypted nor trusted: readers verify the shard and sequence of each record they find.
 
 use std::collections::{BTreeMap, HashMap};

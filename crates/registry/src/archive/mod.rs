@@ -80,9 +80,9 @@ struct Shared {
     /// The number of changes submitted. `written` counts those that have reached the store.
     queued: AtomicU64,
     written: AtomicU64,
-    /// The last write failed. Its changes are retried with the next write.
+    /// Set if the last write failed. Its changes are retried with the next write.
     is_behind: AtomicBool,
-    /// Changes that fill a gap are not flushed yet. This node's log cannot replay them after a crash.
+    /// Set while changes that fill a gap are not flushed. This node's log could not replay them after a crash.
     owes_flush: AtomicBool,
     /// The number of calls to `reach` whose gaps the store has not recorded yet.
     reaching: AtomicU64,
@@ -210,7 +210,8 @@ impl Archive {
         self.shared.opened.cancelled().await;
     }
 
-    /// Sets the source of the published State. From now on, any revision up to the State's that is absent is a gap.
+    /// Sets the source of the published State. From now on, an absent revision counts as a gap unless it is newer than
+    /// that State.
     pub fn follow(&self, state: impl Fn() -> Arc<State> + Send + Sync + 'static) -> Result<(), ArchiveError> {
         let now = state();
         *self.shared.heads.write() = Some(Box::new(state));
@@ -287,7 +288,7 @@ impl Archive {
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let from = from.max(Revision(1));
         let limit = limit.min(LIMIT_MAX);
-        // If the range is already stored, do not make the writer end its batch early.
+        // If the range is already stored, read it without `settle`, which would make the writer end its batch early.
         if self.is_open() && self.shared.store()?.holds(from.0, limit as u64) {
             let found = self.read(|store| store.changes(from, limit))?;
             if found.len() == limit {

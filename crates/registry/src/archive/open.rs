@@ -1,4 +1,4 @@
-//! Opens the store. One that panics, is inconsistent or ends too early is quarantined, never repaired.
+//! Opens the store. A store that panics, is inconsistent or lacks flushed revisions is quarantined, never repaired.
 
 use std::fs;
 use std::io;

@@ -177,7 +177,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Flushes fetched changes once no gap is left. After a failure, the first job after `AGAIN` retries.
+    /// Flushes fetched changes once no gap is left. A failed flush is retried by the first job that arrives at least
+    /// `AGAIN` later.
     fn flush_fetched(&mut self) {
         if !self.shared.is_flush_due() || self.flush_failed.is_some_and(|at| at.elapsed() < AGAIN) {
             return;

@@ -21,7 +21,7 @@ use super::{memory, propose};
 use crate::NodeContext;
 
 const EVERY: Duration = Duration::from_secs(2);
-/// How often heads are committed. Each commit adds a record to the registry's own audit log, so it is rare.
+/// How often heads are committed. The interval is long, because each commit adds a record to the registry's audit log.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
 /// The search for a head skips entries that the registry did not write, but at most this many.
@@ -254,7 +254,7 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
         loop {
             sleep(EVERY).await;
             if !node.consensus.is_leader() {
-                // Calling `memory` frees what an earlier term left.
+                // Calling `memory` frees the data that this node kept while it was the leader.
                 drop(memory(&node));
                 continue;
             }

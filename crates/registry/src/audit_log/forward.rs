@@ -35,7 +35,7 @@ struct Progress {
     /// Whether the position needs a commit. Forwarding only `audit.*` records does not set this flag, because each
     /// commit of the position creates another such record.
     is_dirty: bool,
-    /// The member that the last batch ended with. The next one starts after it, so that none is starved.
+    /// The member that the last batch ended with. The next batch starts after it, so that no member is starved.
     last_member: Option<Name>,
 }
 

@@ -74,13 +74,13 @@ fn verify(
         let checked = audit_segment::check(&segment, Some(state.cluster.root_ca_pem.as_str()));
         let header = checked.map_err(|why| format!("a segment is refused: {why}"))?.header;
         if header.member != member.as_str() {
-            return Err("a segment is of another member".to_owned());
+            return Err("a segment belongs to another member".to_owned());
         }
         let follows = |last: &Arc<Segment>| {
             header.chain_id == last.header.chain_id && header.sequence > last.header.sequence
         };
         if !verified.last().is_none_or(follows) {
-            return Err("the segments are not of one chain, oldest first".to_owned());
+            return Err("the segments must belong to one chain, and be sent oldest first".to_owned());
         }
         verified.push(Arc::new(Segment::new(state, member, header, segment)?));
     }
@@ -114,7 +114,7 @@ fn note_error(node: &NodeContext, member: &Name, why: &str) {
     let mut memory = memory(node);
     let report = memory.reports.members.entry(member.clone()).or_default();
     if report.error != why {
-        warn!(%member, why, "a member's audit records are not stored; it keeps them");
+        warn!(%member, why, "a member's audit records are not stored; the member keeps them");
         why.clone_into(&mut report.error);
     }
 }

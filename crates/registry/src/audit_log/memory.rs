@@ -28,7 +28,7 @@ pub(super) struct Member {
     pub writing: Arc<tokio::sync::Mutex<()>>,
     /// `None` until it has been read from the store.
     pub head: Option<MemberHead>,
-    /// The hashes of the segments that were last found or put in the store.
+    /// The hashes of the segments that were most recently written to the store or found there.
     recent: VecDeque<Hash>,
     /// The segments that are not stored yet, by sequence. All belong to one chain.
     pub waiting: BTreeMap<u64, Arc<Segment>>,

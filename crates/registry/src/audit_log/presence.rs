@@ -74,7 +74,7 @@ impl Probe {
         }
     }
 
-    /// Whether the last checkpoint that was found lost has been put back.
+    /// Checks that the checkpoint that was last recorded as lost is in the store again.
     pub(crate) async fn lost_checkpoint(&self) -> Result<(), Fault> {
         let Some((name, _)) = last_loss(&self.state).and_then(|loss| loss.detail.split_once(' ')) else {
             return Ok(());

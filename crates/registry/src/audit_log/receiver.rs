@@ -21,7 +21,8 @@ use crate::config::{Forward, ForwardFormat, Receiver};
 /// The timeout of each step of a delivery.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const WRITE_BYTES: usize = 64 << 10;
-/// How long to watch for an early close. A proxy without a backend accepts a connection, then closes it this soon.
+/// How long to watch for an early close. A proxy without a backend accepts a connection, then closes it within this
+/// time.
 const EARLY_CLOSE: Duration = Duration::from_millis(250);
 /// The syslog facility "log audit".
 const FACILITY: u8 = 13;
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_counts_only_if_the_receiver_has_read_it() {
+    async fn a_batch_counts_as_sent_only_if_the_receiver_has_read_it() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let receiver = Receiver::Socket {
             host: "127.0.0.1".into(),

@@ -26,8 +26,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// A part whose tenant the member may not report on is stored without a tenant, as a record of the server. Refusing
-    /// the part would lose its records, and block all later segments.
+    /// Splits a segment into its parts. If the member may not report on a part's tenant, the part is stored without a
+    /// tenant, as a record of the server. Refusing the part would lose its records, and block all later segments.
     pub(super) fn new(
         state: &State,
         member: &Name,
@@ -68,7 +68,7 @@ fn hash_of(segment: &v1::AuditSegment) -> Hash {
     digest::of_bytes(&[&segment.header])
 }
 
-/// Decodes a stored entry's header, and returns the chain's head at that entry with it.
+/// Decodes a stored entry's header. Returns the chain's head as of that entry, and the header.
 pub(super) fn head_of(
     entry: u64,
     segment: &v1::AuditSegment,

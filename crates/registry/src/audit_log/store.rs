@@ -150,7 +150,8 @@ impl AuditStore {
         AuditStore { name, store, key, retention }
     }
 
-    /// Checks that a folder store is mounted. An empty mount point would put the records on this node's disk.
+    /// Checks that a folder store is mounted. Otherwise records written to its mount point would land on this node's
+    /// own disk.
     fn check_mounted(&self, expected: &str) -> Result<(), String> {
         match self.store.folder() {
             Some(folder) if !folder.join(expected).exists() => Err(format!(

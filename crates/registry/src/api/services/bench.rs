@@ -19,7 +19,7 @@ impl UnaryHandler for BenchHandler {
     type Asked = v1::EmptyRequest;
     type Answer = v1::EmptyResponse;
 
-    /// Is routed, admitted and authorized like Resolve, and returns an empty response.
+    /// Returns an empty response. The call is routed, admitted and authorized like Resolve.
     async fn answer(
         self: Arc<Self>,
         request: Request<v1::EmptyRequest>,

@@ -134,8 +134,8 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         Lock::NotLocked => v1::ObjectLockStatus::NotLocked,
         Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
     };
-    // While a new checkpoint is requested, do not report that an earlier one went missing from the store. Otherwise the
-    // waiting caller would think that its request failed.
+    // While a request for a new checkpoint is pending, do not report that an earlier one is missing from the store.
+    // The waiting caller would take that error to mean that its request failed.
     let loss = audit_log::presence::recent_loss(state, controllers::now(state))
         .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {

@@ -124,8 +124,9 @@ fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<Tenan
     found.dedup();
     match found.as_slice() {
         [] => {
-            let why =
-                format!("no deleted tenant {text}; once its backups have expired, only its id finds it");
+            let why = format!(
+                "no deleted tenant {text}; once its backups have expired, a tenant can be found only by its id"
+            );
             Err(error::status(Reason::TenantNotFound, why, &[]))
         }
         [only] => Ok(TenantId::clone(only)),

@@ -116,7 +116,7 @@ fn scan(
         let records: Vec<_> = readable.filter(|record| record.sequence <= last).collect();
         records.iter().filter(|record| record.stamp >= since).for_each(&mut each);
         if (records.len() as u64) < count {
-            return Ok(Some("this node lacks some of its audit records".to_owned()));
+            return Ok(Some("this node lacks some of the tenant's audit records".to_owned()));
         }
         if records.first().is_some_and(|oldest| oldest.stamp < since) {
             break;

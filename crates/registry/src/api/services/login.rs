@@ -173,7 +173,7 @@ impl LoginHandler {
             let state = self.ctx.state_with(call, |state| state.find_tenant(&wire.tenant).is_ok()).await?;
             let grant = policy::authorize_role(&state, &call.caller, call.action())?;
             if !has_reason && reeve_domain::access::role::may_request(grant.principal().role, call.action()) {
-                let why = "your role must ask an admin for a login, with a reason; add one";
+                let why = "your role must ask an admin for a login, with a reason; add a reason";
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
             let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?.id.clone();
@@ -304,13 +304,14 @@ fn usable(
             return Ok((shown(state, login), resolution));
         }
         Some((_, database_login::Status::Ready | database_login::Status::ReadyWithWarning(_))) => {
-            "it has no primary on that network now; see `reeve tenant status`"
+            "the tenant has no primary on that network now; see `reeve tenant status`"
         }
         Some((_, database_login::Status::Disabled(why))) => why.as_str(),
         Some((_, database_login::Status::Pending)) => {
-            "its primary has not set it up in time, perhaps because a migration is running; see `reeve tenant status`"
+            "the tenant's primary has not set it up in time, perhaps because a migration is running; \
+             see `reeve tenant status`"
         }
-        None => "it ended before it was ready; ask for a longer one",
+        None => "it ended before it was ready; ask for a longer duration",
     };
     Err(Refusal::WrongState {
         tenant: tenant.slug.to_string(),

@@ -273,14 +273,14 @@ fn select(
     let tenants: Vec<TenantId> = tenants.map(|one| one.id.clone()).collect();
     match tenants.len() {
         count if count > TENANTS_MAX => bad(&format!(
-            "{count} match, and a run takes at most {TENANTS_MAX}; start one for each region or group"
+            "{count} match, and a run takes at most {TENANTS_MAX}; start a run for each region or group"
         )),
         _ => Ok(tenants),
     }
 }
 
 fn parse_id(text: &str) -> Result<MaintenanceId, BadField> {
-    MaintenanceId::parse(text).map_err(|_| BadField::new("maintenance", "is mt_ and 12 hex digits"))
+    MaintenanceId::parse(text).map_err(|_| BadField::new("maintenance", "must be mt_ and 12 hex digits"))
 }
 
 /// Finds a run. One that the caller may not see is reported as not found.

@@ -19,7 +19,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Commits an agent's confirmation, if one is awaited. If that fails, the agent's next report repeats it.
+/// Commits an agent's confirmation, if one is awaited. If the commit fails, the agent's next report confirms again.
 pub(super) async fn confirm(
     ctx: &HandlerContext,
     state: &State,

@@ -26,7 +26,8 @@ use crate::watch::WatchItem;
 
 /// The longest wait of one call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// What an operation waits for can change without an event, such as when an agent stops responding.
+/// How often a watch rereads its operation. What the operation waits for can change without an event, such as when an
+/// agent stops responding.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most updates queued for one watcher. A slower watcher misses some intermediate states.
 const WATCH_QUEUE: usize = 16;

@@ -48,8 +48,8 @@ pub(crate) async fn sync(
         return ctx.at_leader_once(call, wire).await;
     };
     let state = read(ctx, call).await?;
-    // If the term has changed, another leader may have confirmed the read. That leader has not seen this report, so no
-    // lease may be granted.
+    // If the term has changed, a newer leader may have confirmed the linearizable read. That leader has not seen this
+    // report, so this node must not grant a lease.
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
@@ -124,7 +124,7 @@ pub(crate) async fn get(
     let name = parse::name("group", &wire.group)?;
     let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
-    // Until the cluster's version has risen, the leader may not know this call, and no member reports.
+    // Before this cluster version, the leader may not know this call, and members send no reports.
     let has_reports = state.cluster.version >= version::RELEASE_0_1;
     if has_reports && !ctx.node.consensus.is_leader() {
         return ctx.at_leader(call, wire, |_| false).await;

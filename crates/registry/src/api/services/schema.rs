@@ -181,7 +181,8 @@ impl SchemaService for SchemaHandler {
     }
 }
 
-/// A copy of the State for a dry run, with empty placeholders for the push's missing chunks. Also returns their hashes.
+/// Copies the State for a dry run, and adds an empty placeholder for each chunk of the push that is missing. Also
+/// returns the missing chunks' hashes.
 fn assume_uploaded(state: &State, push: &Push) -> (State, Vec<ChunkHash>) {
     let missing = schema::missing_chunks(state, push);
     let stand_in = StoredChunk { chunk: Chunk::new(Vec::new()), unused_since: Some(state.clock) };

@@ -1,4 +1,4 @@
-//! The health and load of listed tenants, from what agents have reported to this node as the leader.
+//! Builds the health and load of listed tenants from the agents' reports, which only the leader has.
 
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::usage::Load;

@@ -167,7 +167,7 @@ impl TenantSearch {
         Ok(self.cut(state, tenants, overviews, sees, key))
     }
 
-    /// Filters tenants that come in order, up to the end of the page.
+    /// Filters the already sorted tenants, and stops once the page is full.
     fn cut<'a>(
         &self,
         state: &State,

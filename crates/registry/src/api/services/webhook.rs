@@ -95,7 +95,7 @@ impl WebhookService for WebhookHandler {
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let state = &reading.state;
         policy::authorize_role(state, &call.caller, call.action())?;
-        // The leader of an older cluster may not know this call, and has no webhooks.
+        // Before this cluster version, the leader may not know this call, and no webhook can exist.
         if state.cluster.version >= version::RELEASE_0_2 && !self.ctx.node.consensus.is_leader() {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         }

@@ -67,7 +67,7 @@ fn has_dry_run(rpc: Rpc) -> bool {
 }
 
 #[test]
-fn every_write_has_a_dry_run_or_a_reason_for_none() {
+fn every_write_has_a_dry_run_or_is_listed_as_an_exception() {
     let mut problems = Vec::new();
     for &rpc in Rpc::ALL.iter() {
         let name = name(rpc);
@@ -80,10 +80,10 @@ fn every_write_has_a_dry_run_or_a_reason_for_none() {
         // Writes must reject unknown fields: an ignored field could be `validate_only`.
         let is_change = policy::is_change(policy::action(rpc));
         if has_dry_run(rpc) && !is_change {
-            problems.push(format!("{name} has a dry run, but its permission is not that of a change"));
+            problems.push(format!("{name} has a dry run, but the policy does not treat it as a write"));
         }
         if is_change && is_read_only {
-            problems.push(format!("{name} is named like a read, but has the permission of a change"));
+            problems.push(format!("{name} is named like a read, but the policy treats it as a write"));
         }
     }
     for (call, why) in NO_DRY_RUN {
@@ -133,7 +133,7 @@ async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
         if dry_run.as_ref().map_err(reason) != real.as_ref().map_err(reason) {
             problems.push(format!("{}: the dry run returned {dry_run:?}, the real call {real:?}", name(rpc)));
         }
-        // A request that was executed under this id gets its original response.
+        // Once the real call has run, a dry run with the same request id gets the real call's response.
         if real.is_ok()
             && sample.has_field_by_name("request_id")
             && let Err(status) = send(true).await
@@ -162,7 +162,7 @@ macro_rules! dry_run_then_apply {
             let did = $client.$call(request.clone()).await.expect(call).into_inner();
             assert!($world.state().revision > revision, "{call} changed nothing");
             request.validate_only = true;
-            // The request was executed under this id, so it gets its original response.
+            // The real call has used this request id, so this dry run gets the real call's response.
             $client.$call(request).await.expect(call);
             (would, did)
         })

@@ -1,4 +1,4 @@
-//! Errors for invalid fields, foreign page tokens, failed placement and exceeded rates.
+//! Errors for invalid fields, page tokens from another query, failed placement and exceeded rate limits.
 
 use std::num::NonZeroU32;
 

@@ -57,15 +57,19 @@ impl FakeAgent {
         let mut agent = AgentServiceClient::new(channel);
         let mut down = agent.session(ReceiverStream::new(requests)).await?.into_inner();
         let first = tokio::time::timeout(TIMEOUT, down.message()).await;
-        let Some(Down::Welcome(welcome)) = first.expect("the session is silent")?.unwrap().message else {
-            panic!("no welcome first")
+        let Some(Down::Welcome(welcome)) =
+            first.expect("the registry sent no message in time")?.unwrap().message
+        else {
+            panic!("the session's first message is not a Welcome")
         };
         let waiting = VecDeque::new();
         Ok((FakeAgent { up, down, waiting }, welcome))
     }
 
     pub(super) async fn next(&mut self) -> Down {
-        let next = tokio::time::timeout(TIMEOUT, self.down.message()).await.expect("the session is silent");
+        let next = tokio::time::timeout(TIMEOUT, self.down.message())
+            .await
+            .expect("the registry sent no message in time");
         next.unwrap().unwrap().message.unwrap()
     }
 

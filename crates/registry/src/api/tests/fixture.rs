@@ -244,11 +244,11 @@ impl PeerHandlers for PolicyOnlyHandlers {
     }
 
     async fn ask(&self, _question: Bytes) -> Result<Bytes, String> {
-        Err("there is one node".to_owned())
+        Err("the test cluster has no other node".to_owned())
     }
 
     async fn fetch_archive(&self, _range: Bytes) -> Result<Vec<Bytes>, String> {
-        Err("there is one node".to_owned())
+        Err("the test cluster has no other node".to_owned())
     }
 
     fn archive_is_whole(&self) -> bool {

@@ -56,6 +56,6 @@ async fn a_nodes_activity_shows_in_its_metrics() {
         "reeve_state_checksum",
     ] {
         let idle = format!("{busy} 0\n");
-        assert!(page.contains(busy) && !page.contains(&idle), "{busy} in\n{page}");
+        assert!(page.contains(busy) && !page.contains(&idle), "{busy} is missing or 0 in\n{page}");
     }
 }

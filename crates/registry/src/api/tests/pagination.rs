@@ -41,7 +41,8 @@ async fn operations_are_listed_once_and_newest_first_despite_concurrent_changes(
         hand.report(&order, v1::step_report::Outcome::Done, order.epoch).await;
         number += 1;
     }
-    // Operations that started in the same millisecond are sorted by id.
+    // Ignore the operations created meanwhile. One of them may be listed, because operations that started in the same
+    // millisecond are sorted by id.
     seen.retain(|id| known.contains(id));
     assert_eq!(seen, known);
 

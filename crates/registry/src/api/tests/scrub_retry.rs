@@ -27,7 +27,7 @@ impl Cipher for FullDiskCipher {
             return Ok(plain.to_vec());
         }
         self.refused.fetch_add(1, Ordering::SeqCst);
-        Err("no room".to_owned())
+        Err("the disk is full".to_owned())
     }
 
     fn open(&self, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
@@ -61,12 +61,12 @@ async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_f
     let reading = tokio::spawn(scrub::run(node.clone(), Scrub::default(), stop.clone()));
     // Each check makes two attempts.
     let refused = || disk.refused.load(Ordering::SeqCst) - before;
-    until("checks that fail", || refused() > 10).await;
+    until("the failed check was not retried", || refused() > 10).await;
     let last = || node.metrics.data_scrub_last.get();
     assert_eq!(last(), 0, "no scrub may count as complete yet");
 
     disk.has_capacity.store(true, Ordering::SeqCst);
-    until("another check", || last() > 0).await;
+    until("no scrub completed after space was freed", || last() > 0).await;
     stop.cancel();
     reading.await.unwrap();
 }

@@ -40,8 +40,8 @@ impl Store {
         if fresh.is_empty() {
             return Ok(());
         }
-        // Write the entries one by one, because a sled batch would write half a megabyte each time. A power cut then
-        // keeps only a prefix of the entries, so the coverage is written last.
+        // Write the entries one by one, because a sled batch would write half a megabyte each time. Without a batch, a
+        // power cut may keep only the first few entries, so the coverage is written last.
         let blocks = block::pack(fresh.iter().copied())?;
         let mut written = 0;
         for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
@@ -105,8 +105,8 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares the block file. Call it before packing the changes into blocks. While the disk is full, each new change
-    /// retries a growing batch, and packing that batch each time would be wasted work.
+    /// Prepares the block file, and fails if the disk is full. Call it before packing the changes into blocks: while
+    /// the disk is full, each new change retries a growing batch, and packing that batch each time would waste work.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;

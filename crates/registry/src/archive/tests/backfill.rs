@@ -49,7 +49,7 @@ fn the_mutant_that_reports_complete_before_flushing_is_caught() {
 }
 
 /// Looks up an operation that is in a gap, and fills the gap during the lookup's `at`-th wait for the writer. Also
-/// returns whether the lookup waited that often.
+/// returns whether the lookup waited at least `at` times.
 fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveError>, bool) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(3);
@@ -89,8 +89,11 @@ fn a_lookup_that_races_with_backfill_never_returns_not_found() {
             (Ok(Some(kept)), true) if kept == operation(7) => found += 1,
             (Err(ArchiveError::Incomplete { .. }), true) => missed += 1,
             (Err(ArchiveError::Incomplete { .. }), false) => break,
-            other => panic!("closed at wait {at}: {other:?}"),
+            other => panic!("the gap was filled at wait {at}: {other:?}"),
         }
     }
-    assert!(found > 0 && missed > 0, "{found} before the lookup, {missed} after");
+    assert!(
+        found > 0 && missed > 0,
+        "the gap was filled {found} times before the lookup, and {missed} times after"
+    );
 }

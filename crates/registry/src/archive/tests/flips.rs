@@ -123,7 +123,7 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
         let missing = changes.iter().filter(|c| (from..=to).contains(&c.revision));
         write(&archive, &missing.cloned().collect::<Vec<_>>());
     }
-    checked(&archive).unwrap_or_else(|error| panic!("{what}, filled: {error}"));
+    checked(&archive).unwrap_or_else(|error| panic!("{what}, after the backfill: {error}"));
     assert!(archive.gap().unwrap().is_none(), "{what}: a gap remains after the backfill");
     assert!(is_all_there(&archive, changes).unwrap(), "{what}: {became:?}, {locations:?}");
     became
@@ -222,7 +222,7 @@ fn a_check_reports_lost_blocks_and_index_entries_and_nothing_else() {
     store.forget_block(&keys[1]).unwrap();
     assert_eq!(archive.gap().unwrap(), None, "the loss is undetected before a check");
     checked(&archive).unwrap();
-    let (from, to) = archive.gap().unwrap().expect("a hole");
+    let (from, to) = archive.gap().unwrap().expect("the check did not record the lost block as a gap");
     assert!(Revision(100) < from && to < Revision(200), "{from} to {to}");
     let locations = archive.damages().locations().join("\n");
     assert!(locations.contains(&format!("revisions {from} to {to}")), "{locations}");

@@ -1,4 +1,4 @@
-//! The paged audit index: when it is used, what it saves, and what a crash leaves of unflushed entries.
+//! The paged audit index: when it is used, how many entries it stores, and how a crash affects unflushed entries.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

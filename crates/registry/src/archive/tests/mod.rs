@@ -37,9 +37,10 @@ impl Cipher for ChecksumCipher {
     }
 
     fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        let (plain, tag) = sealed.split_at_checked(sealed.len().saturating_sub(32)).ok_or("short")?;
+        let (plain, tag) =
+            sealed.split_at_checked(sealed.len().saturating_sub(32)).ok_or("the value is too short")?;
         let own = reeve_domain::digest::of_bytes(&[aad, plain]);
-        (own == tag).then(|| plain.to_vec()).ok_or_else(|| "changed".to_owned())
+        (own == tag).then(|| plain.to_vec()).ok_or_else(|| "the checksum does not match".to_owned())
     }
 }
 
@@ -50,7 +51,7 @@ impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
     fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
         match (self.0)(aad, plain) {
             true => ChecksumCipher.seal(aad, plain),
-            false => Err("not now".to_owned()),
+            false => Err("the test's hook refused the write".to_owned()),
         }
     }
 
@@ -392,7 +393,7 @@ fn an_archive_behind_an_installed_snapshot_never_reports_complete() {
     write(&archive, &changes[..5]);
     assert!(archive.seems_whole());
     archive.reach(&fleet.state()).unwrap();
-    assert!(!archive.seems_whole(), "incomplete even before the store has recorded the gap");
+    assert!(!archive.seems_whole(), "the archive must be incomplete even before the gap is recorded");
     assert!(archive.gap().unwrap().is_some());
     assert!(!archive.seems_whole());
     write(&archive, &changes[5..]);

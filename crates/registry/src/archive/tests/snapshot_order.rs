@@ -93,7 +93,8 @@ fn synced_upto(folder: &Path) -> Revision {
     Revision(text.split_once(' ').unwrap().0.parse().unwrap())
 }
 
-/// Takes a snapshot, simulates a power cut, and returns the archive's gap. The purged log could not fill that gap.
+/// Takes a snapshot, simulates a power cut, and returns the archive's gap, if any. The log could not fill such a gap,
+/// because it is purged after a snapshot.
 async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
     let folder = tempfile::tempdir().unwrap();
     let (archive, mut machine) = open(folder.path());
@@ -118,7 +119,7 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
         }
     };
     let (archive, machine) = open(after.path());
-    assert_eq!(machine.state_reader()().revision, revision, "the snapshot is there");
+    assert_eq!(machine.state_reader()().revision, revision, "the snapshot must survive the power cut");
     archive.gap().unwrap()
 }
 
@@ -132,6 +133,6 @@ async fn the_mutant_that_snapshots_before_flushing_the_archive_is_caught() {
     PLANTED.set(Some(Mutant::ArchiveBehind));
     let missing = missing_after_a_cut().await;
     PLANTED.set(None);
-    let (_, to) = missing.expect("the mutant was not noticed");
+    let (_, to) = missing.expect("the mutant left no gap in the archive");
     assert!(to > Revision(10), "{to:?}");
 }

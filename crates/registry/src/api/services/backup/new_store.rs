@@ -53,7 +53,10 @@ fn checked_keys(keys: Option<&v1::S3Keys>, instance_role: bool) -> Result<Option
     let fields = keys.map(|k| [("keys.access_key", &k.access_key), ("keys.secret_key", &k.secret_key)]);
     for (field, key) in fields.into_iter().flatten() {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) || !key.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(BadField::new(field, format!("has 1 to {KEY_BYTES_MAX} visible ASCII characters")));
+            return Err(BadField::new(
+                field,
+                format!("must have 1 to {KEY_BYTES_MAX} visible ASCII characters"),
+            ));
         }
     }
     Ok(keys)
@@ -62,7 +65,7 @@ fn checked_keys(keys: Option<&v1::S3Keys>, instance_role: bool) -> Result<Option
 fn bucket(options: v1::S3Options) -> Result<S3, BadField> {
     let is_region = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     if options.region.len() > REGION_BYTES_MAX || !options.region.bytes().all(is_region) {
-        return Err(BadField::new("s3.region", "has at most 64 letters, digits, '-', '_' and '.'"));
+        return Err(BadField::new("s3.region", "may have at most 64 letters, digits, '-', '_' and '.'"));
     }
     convert::line("s3.endpoint", &options.endpoint, URL_BYTES_MAX)?;
     let mut settings = S3Settings {
@@ -78,7 +81,7 @@ fn bucket(options: v1::S3Options) -> Result<S3, BadField> {
     let ca = &options.ca_pem;
     let is_certificates = ca.contains("-----BEGIN CERTIFICATE-----") && !ca.contains("PRIVATE KEY");
     if !ca.is_empty() && (ca.len() > CA_BYTES_MAX || !is_certificates) {
-        return Err(BadField::new("s3.ca_pem", "holds only CA certificates in PEM, of at most 32 KiB"));
+        return Err(BadField::new("s3.ca_pem", "must hold only CA certificates in PEM, of at most 32 KiB"));
     }
     Ok(S3 {
         endpoint: settings.endpoint,

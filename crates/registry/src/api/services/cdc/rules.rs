@@ -1,4 +1,4 @@
-//! Parses, stores and reads back a stream's tables and masking rules.
+//! Parses, encodes and decodes a stream's tables and masking rules.
 
 use prost::Message;
 use reeve_convert::{self as convert, BadField};

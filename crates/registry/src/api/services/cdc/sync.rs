@@ -64,7 +64,7 @@ pub(crate) async fn sync(
     })
 }
 
-/// The group whose primary the agent is.
+/// The group of which the agent is the primary.
 fn led_by<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
     let group = state.group_of_agent(agent);
     let group = group.filter(|group| state.is_primary(group, agent));

@@ -204,7 +204,7 @@ impl<'a> Request<'a> {
         let mut tables: BTreeSet<&String> = old.iter().chain(&self.added).collect();
         if let Some(unknown) = self.removed.iter().find(|name| !tables.remove(name)) {
             let why =
-                format!("the stream does not name {unknown}; `reeve cdc status -o json` lists its tables");
+                format!("the stream does not include {unknown}; `reeve cdc status -o json` lists its tables");
             return Err(BadField::new("remove_tables", why));
         }
         // Refuse an empty list, which would mean all tables.

@@ -79,7 +79,7 @@ async fn fault_by(deadline: Instant, read: impl Future<Output = Result<(), Fault
     timeout_at(deadline, read).await.unwrap_or_else(|_| Err(late())).err()
 }
 
-/// Adds a fault to the checks of this name. Their evidence lists the worst observation first.
+/// Adds a fault to the checks with the given name. The worst observation comes first in each check's evidence.
 fn amend(checks: &mut [Check], name: &str, fault: Option<&Fault>) {
     let (outcome, why) = match fault {
         Some(Fault::Lost(why)) => (Outcome::Failed, why),

@@ -60,8 +60,8 @@ pub(super) async fn update(
     })
 }
 
-/// The valid tokens that a principal created, and the same person's other identities. They are not revoked
-/// automatically, because applications may depend on the tokens.
+/// Lists the valid tokens that a revoked principal created, and the same person's other identities. None of these is
+/// revoked automatically, because applications may depend on the tokens.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
     let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);

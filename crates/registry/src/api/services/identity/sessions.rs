@@ -99,7 +99,8 @@ pub(super) async fn sign_out(
     Ok(v1::SignOutResponse {})
 }
 
-/// Answers from this node's State. The use is recorded in the background, so a page does not wait for a quorum.
+/// Answers from this node's State. The session's use is recorded in the background, so that a console page does not
+/// wait for a quorum.
 pub(super) async fn check(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -203,7 +203,7 @@ fn web_url(ctx: &HandlerContext) -> Result<&str, Status> {
 async fn provider(ctx: &HandlerContext) -> Result<Provider<'_>, Status> {
     let sso = &ctx.node.sign_ins.sso;
     let why = if !sso.is_enabled() {
-        "single sign-on is not set up on this node; ask an admin to configure `[sso]`, or for a join token"
+        "single sign-on is not set up on this node; ask an admin to configure `[sso]` or to give you a join token"
     } else if ctx.state().cluster.version < version::RELEASE_0_2 {
         "single sign-on needs cluster version 10; upgrade all nodes first"
     } else {
@@ -282,7 +282,7 @@ async fn sign_in(
     propose(ctx, call, command).await
 }
 
-/// Proposes for a caller that has no identity yet.
+/// Proposes a command on behalf of a caller that has no identity yet.
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,

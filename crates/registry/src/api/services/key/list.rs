@@ -32,11 +32,14 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         .map(|(id, count)| format!("{count} secrets are encrypted with key {id}, which is not in the ring"));
     let unreadable = state.backup_stores.values().filter_map(|store| {
         let count = state.keys.report_of(store).map(|report| report.unreadable).filter(|count| *count > 0)?;
-        Some(format!("store {} has {count} tenants' keys that are damaged or another cluster's", store.name))
+        Some(format!(
+            "store {} has {count} tenants' keys that are damaged or belong to another cluster",
+            store.name
+        ))
     });
     let restored = state.was_restored().then(|| {
-        "the registry was restored: WAL archives and keys from after its backup are not checked, and the provider \
-         and the recovery key may be older than those in your safe; test that with `reeve key check FILE`"
+        "the registry was restored: WAL archives and keys created after its backup are not checked, and the \
+         provider and the recovery key may be older than those in your safe; test yours with `reeve key check FILE`"
             .to_owned()
     });
     let first_file = Provider::first_file(keys::first_id(state));

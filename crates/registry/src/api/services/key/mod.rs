@@ -136,7 +136,8 @@ impl KeyService for KeyHandler {
         let former = state.keys.ring.as_ref().and_then(|ring| ring.recovery.as_ref());
         if let Some(former) = former.filter(|_| !wire.replace) {
             return Err(convert::refusal(&Refusal::Keys(format!(
-                "the cluster has the recovery key {}, which would not open later backups; to replace it, add --replace",
+                "the cluster already has the recovery key {}; once replaced, it cannot open new backups; \
+                 to replace it, add --replace",
                 former.id
             ))));
         }
@@ -265,8 +266,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| status::internal("working with keys", &error))
 }
 
-/// Runs `work` on a tenant's key object. Returns `Ok(None)` if the object is damaged or another cluster's, and an error
-/// if a retry may succeed.
+/// Runs `work` on a tenant's key object. Returns `Ok(None)` if the object is damaged or belongs to another cluster, and
+/// an error if a retry may succeed.
 pub(super) fn with_object<T>(
     first_id: &str,
     object: &[u8],
@@ -284,8 +285,8 @@ pub(super) fn with_object<T>(
 }
 
 fn denied() -> Status {
-    let message = "this agent is not a primary in the region of a store that lacks this key ring; \
-                   ask again for the stores that need it";
+    let message = "this agent is not assigned to write this key ring to the store; \
+                   request the current orders again";
     error::status(Reason::PermissionDenied, message, &[])
 }
 

@@ -108,7 +108,7 @@ fn check_word(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField>
         return Ok(());
     }
     let why = format!(
-        "must be 1 to {bytes_max} of a-z, A-Z, 0-9 and . _ - + / : @, and begin with a letter or digit"
+        "must be 1 to {bytes_max} characters from a-z, A-Z, 0-9 and . _ - + / : @, and begin with a letter or digit"
     );
     Err(BadField::new(field, why))
 }

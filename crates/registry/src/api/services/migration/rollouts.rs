@@ -111,7 +111,7 @@ pub(super) async fn manage(
     let (skip_failed, max_failures) = (wire.skip_failed, migration::budget_from_wire(&wire.max_failures)?);
     let action = match wire.action() {
         WireAction::Unspecified => {
-            return Err(BadField::new("action", "is pause, resume, abort or rollback").into());
+            return Err(BadField::new("action", "must be pause, resume, abort or rollback").into());
         }
         WireAction::Resume => Action::Resume { skip_failed, max_failures },
         _ if skip_failed => return Err(BadField::new("skip_failed", "is only for a resume").into()),
@@ -198,7 +198,7 @@ fn check_visible(
 fn check_name(text: &str) -> Result<(), BadField> {
     match RolloutId::parse(text).is_ok() || Name::parse(text).is_ok() {
         true => Ok(()),
-        false => Err(BadField::new("rollout", "is a rollout's id or a channel's name")),
+        false => Err(BadField::new("rollout", "must be a rollout's id or a channel's name")),
     }
 }
 

@@ -29,8 +29,8 @@ pub(super) async fn get(
 ) -> Result<v1::GetSchemaStatusResponse, Status> {
     let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
     let channel = parse::name("channel", &wire.channel)?;
-    let listed =
-        Listed::try_from(wire.listed).map_err(|_| BadField::new("listed", "is all, behind or drifted"))?;
+    let listed = Listed::try_from(wire.listed)
+        .map_err(|_| BadField::new("listed", "must be all, behind or drifted"))?;
     let query = format!("schema status {channel} {} {}", wire.listed, wire.tenant);
     let page = Page::parse(wire.page_size.min(PAGE_SIZE_MAX), &wire.page_token, query)?;
     let after = pagination::key(page.after.as_deref(), TenantId::parse)?;

@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(after(&hold), None);
         assert!(encoded.get(&state, &(question.0.clone(), "dmz".into())).is_none());
 
-        // This also holds when no other State shares the tenant.
+        // A change also invalidates the entry when no other State shares the tenant.
         let mut unshared = state;
         hold(&mut unshared);
         assert!(encoded.get(&unshared, &question).is_none());

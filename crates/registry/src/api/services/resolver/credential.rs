@@ -1,6 +1,7 @@
 //! Returns a tenant's password: authorizes, writes the audit record, and only then decrypts.
 //!
-//! It fails closed. The recipient is recorded as a holder until that process releases the credential.
+//! If the audit record cannot be committed, no password is returned. The calling process is recorded as a holder of the
+//! credential until it releases it.
 
 use reeve_domain::access::role::{Action, Role};
 use reeve_domain::machine::command::AuditOnly;
@@ -86,7 +87,7 @@ pub(super) async fn give(
     open(ctx, state, tenant, &given)
 }
 
-/// Records that a process holds no credential older than a version.
+/// Records that a process holds no credential older than the given version.
 pub(super) async fn acknowledge(
     ctx: &HandlerContext,
     call: &AdmittedCall,

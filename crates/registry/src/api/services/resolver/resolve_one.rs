@@ -116,7 +116,8 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
     let state = match resolution.status {
         _ if resolution.is_switching() => "switching to another group; try again shortly",
         _ if resolution.is_changing_primary() => {
-            "without a primary: its group is electing one, or the primary has yet to admit it; try again shortly"
+            "without a primary: its group is electing one, or the primary does not accept the tenant's \
+             connections yet; try again shortly"
         }
         tenant::Status::Active => "without a writable endpoint: its group is fenced or not ready",
         status => status.as_str(),

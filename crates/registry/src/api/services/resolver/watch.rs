@@ -6,7 +6,8 @@
 //! A watcher treats what it receives as current. So a node that has no quorum or has not caught up starts no stream,
 //! and sends the caller to another node.
 //!
-//! When a node restarts, all watchers list at once. A limited number of listings run, and the others wait in order.
+//! When a node restarts, all its watchers request a listing at once. A limited number of listings run at a time, and
+//! the others wait in order.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -168,8 +169,8 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
-                // Do not resume if policies apply or have changed: it is unknown which tenants the watcher has already
-                // received.
+                // Do not resume if policies apply or have changed: this node cannot tell which tenants the watcher has
+                // already received.
                 let state = self.ctx.state();
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
@@ -232,8 +233,8 @@ impl Watcher {
         }
     }
 
-    /// Waits until this node has everything committed before the call, and the watcher's revision. A node that just
-    /// started replays old changes, which the watcher would mistake for new ones.
+    /// Waits until this node has applied everything committed before the call, and has reached the watcher's revision.
+    /// A node that just started replays old changes, which the watcher would mistake for new ones.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall { deadline, ..self.call.clone() };

@@ -74,7 +74,7 @@ pub(super) async fn get(
     Ok(v1::GetActivityResponse { members: join_all(answers).await })
 }
 
-/// The result for a member that does not log slow statements, although its group is set to.
+/// The result for a member that does not log slow statements, although its group's settings require that.
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
@@ -158,7 +158,7 @@ pub(super) async fn cancel(
     }
     if !answer.error.is_empty() {
         let hint = match named.is_none() && group.members.len() > 1 {
-            true => ", and one on a standby needs --member",
+            true => "; a session on a standby needs --member",
             false => "",
         };
         let why = format!(
@@ -241,7 +241,7 @@ struct Subject<'a> {
     group: &'a Name,
 }
 
-/// Finds the last clone, undelete or import with this slug or id that failed, and so left no tenant.
+/// Finds the last failed clone, undelete or import with this slug or id. Such a failure leaves no tenant to look up.
 fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let named = state.operations.values().filter(|one| {
         (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)

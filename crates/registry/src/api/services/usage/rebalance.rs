@@ -45,7 +45,7 @@ pub(super) async fn plan(
     {
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         if !grant.has_fleet_scope() {
-            let why = "a rebalance concerns all tenants, and you are limited to some";
+            let why = "a rebalance concerns all tenants, and your access is limited to some of them";
             return Err(error::status(Reason::PermissionDenied, why, &[]));
         }
         if let Some(region) = request.region.as_ref().filter(|r| !state.regions.contains_key(*r)) {
@@ -68,7 +68,7 @@ pub(super) async fn plan(
     search.await.map_err(|error| status::internal("planning a rebalance", &error))
 }
 
-/// The tenants whose move this caller has an open approval for. Other callers' approvals do not count, because only the
+/// The tenants that this caller has an open approval to move. Other callers' approvals do not count, because only the
 /// requester can use an approval.
 fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
     let now = controllers::now(state);

@@ -1,4 +1,4 @@
-//! Each limit rejects the excess with an error that names the limit and a retry delay.
+//! Each limit rejects the excess with an error that gives the limit's name and a retry delay.
 
 use std::pin::Pin;
 
@@ -60,8 +60,9 @@ async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
         held.push(begin(channel, request).await);
     }
     let refused = held.iter_mut().map(|(_, receiver)| Box::pin(receiver.recv()));
-    let (first, _, _) =
-        tokio::time::timeout(TIMEOUT, futures::future::select_all(refused)).await.expect("none was refused");
+    let (first, _, _) = tokio::time::timeout(TIMEOUT, futures::future::select_all(refused))
+        .await
+        .expect("no call was refused");
     first.expect("the call ended without a refusal")
 }
 
@@ -324,7 +325,7 @@ async fn a_finished_call_frees_its_permit() {
         let first = watch(ann.clone()).await.unwrap();
         assert!(watch(ann.clone()).await.is_err());
         drop(first);
-        // The server notices a moment later.
+        // The server notices the dropped stream a moment later.
         while watch(ann.clone()).await.is_err() {}
         tokio::time::timeout(TIMEOUT, async { while watch(ann.clone()).await.is_err() {} })
             .await
@@ -369,11 +370,11 @@ async fn silent_connections_hold_no_handshake_permit_and_the_oldest_is_evicted()
         .unwrap();
     // The client's connection was the fifth and the limit is four, so the oldest silent connection was closed.
     let first = silent[0].read_u8();
-    let closed = tokio::time::timeout(TIMEOUT, first).await.expect("the oldest was not closed");
+    let closed = tokio::time::timeout(TIMEOUT, first).await.expect("the oldest connection was not closed");
     assert!(closed.is_err());
     for still in &silent[1..] {
         let nothing = still.try_read(&mut [0]).unwrap_err();
-        assert_eq!(nothing.kind(), std::io::ErrorKind::WouldBlock, "only the oldest is closed");
+        assert_eq!(nothing.kind(), std::io::ErrorKind::WouldBlock, "only the oldest connection is closed");
     }
     regions(ann).await.unwrap();
 }

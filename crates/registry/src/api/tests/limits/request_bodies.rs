@@ -59,7 +59,7 @@ impl RawCall {
                     return Status::from_header_map(&trailers).unwrap();
                 }
             }
-            panic!("it ended without a status")
+            panic!("the call ended without a status")
         });
         RawCall { body, ended }
     }
@@ -162,7 +162,7 @@ async fn a_session_counts_only_the_bytes_of_an_incomplete_message() {
         up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut client = AgentServiceClient::new(agent.clone());
         let mut down = client.session(ReceiverStream::new(requests)).await.unwrap().into_inner();
-        down.message().await.unwrap().expect("a welcome");
+        down.message().await.unwrap().expect("the session ended without a Welcome");
         open.push((up, down));
     }
     drop(open);

@@ -16,7 +16,7 @@ const BATCH: &str = "/reeve.v1.ResolverService/BatchResolve";
 const WHO: &str = "/reeve.v1.AccessService/WhoAmI";
 const TAIL: &str = "/reeve.v1.AuditService/TailRecords";
 const EACH: &str = "limits.answer_bytes_per_principal";
-/// The number of claims in one batch. `ONE` is the approximate size of its response.
+/// The number of claims in one batch. `ONE` is the approximate size in bytes of the batch's response.
 const REQUESTS: usize = 1_000;
 const ONE: usize = 42 * REQUESTS;
 
@@ -61,7 +61,8 @@ async fn read(channel: Channel) -> Result<usize, Status> {
     Ok(answer.into_inner().items.len())
 }
 
-/// Two responses fit in a share. The third is rejected before it is built, or as soon as its size is known.
+/// Two responses fit in a caller's share of bytes. The third is rejected before it is built, or as soon as its size is
+/// known.
 #[tokio::test]
 async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
@@ -122,7 +123,7 @@ async fn a_finished_stream_holds_its_permit_until_its_last_message_is_read() {
     let begun = Instant::now();
     while let Err(refused) = ask_record(&stuck).await {
         is_refused(&refused, "limits.streams_per_principal");
-        assert!(begun.elapsed() < TIMEOUT, "the permit was not freed after the read");
+        assert!(begun.elapsed() < TIMEOUT, "the permit was not freed after the stream was read");
     }
 }
 

@@ -170,7 +170,7 @@ async fn an_approval_does_not_pass_to_a_later_token_of_the_same_name() {
 }
 
 #[tokio::test]
-async fn an_approval_is_unusable_once_requester_and_approver_are_one_person() {
+async fn an_approval_is_unusable_once_requester_and_approver_share_an_email_address() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let cam = fleet.person(v1::Role::Operator, "cam").await;

@@ -143,7 +143,7 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     assert_eq!(tables(&fleet.admin, drops("prod")).await.0, "t9? t6 t5 t4 t3 t2 t1");
     assert!(fleet.world.state().audit_store.breaks.is_empty());
 
-    // An empty mount point is not the store.
+    // An empty folder, such as an unmounted mount point, is not mistaken for the store.
     let (audit, aside) = (folder.path().join("audit"), folder.path().join("aside"));
     fs::rename(&audit, &aside).unwrap();
     assert_eq!(member.send(batch(&all[6..7])).await.unwrap(), 0);
@@ -211,7 +211,7 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
     assert!(seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"), "{seen:?}");
     assert_eq!(reason(&search(&bob, drops("prod")).await.unwrap_err()), "TENANT_NOT_FOUND");
 
-    // One object is edited, and another is copied to a second tenant.
+    // Edit one of prod's objects, and copy one of dev's objects into prod's folder.
     let objects = files(folder.path().join("audit/postgres"));
     let of = |slug| objects.iter().rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug))).unwrap();
     fs::copy(of("dev"), of("prod").with_file_name(of("dev").file_name().unwrap())).unwrap();

@@ -1,4 +1,4 @@
-//! A policy also refuses other calls that would have the effect which it forbids.
+//! A policy that forbids an action also refuses other calls that would have the same effect.
 
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -31,7 +31,7 @@ pub(in crate::api::tests) async fn send(
 }
 
 #[tokio::test]
-async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
+async fn a_call_is_refused_if_a_policy_forbids_any_action_that_it_implies() {
     use serde_json::json;
     let fleet = Fleet::start().await;
     let region = json!({"region": {"name": "eu"}});
@@ -132,7 +132,7 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
 }
 
 #[tokio::test]
-async fn a_forbidden_password_is_refused_and_recorded() {
+async fn a_forbidden_credential_read_is_refused_and_audited() {
     let fleet = Fleet::start().await;
     let service = fleet.person(v1::Role::Service, "ehr").await;
     fleet.apply("p", &forbid_on_prod("credential.read")).await;

@@ -91,7 +91,7 @@ async fn every_call_that_can_lose_data_needs_approval() {
     assert_eq!(reason(&start("two\nlines").await.unwrap_err()), "BAD_FIELD");
     let stale = pending(start("dọn dẹp").await);
     decide(admin, &stale, true).await.unwrap();
-    // The summary stays the same, but the files are no longer the approved ones.
+    // After this push the request's summary is the same, but the files are no longer the approved ones.
     texts.push("SELECT 1");
     push(admin, &texts).await.unwrap();
     let approval = pending(start("dọn dẹp").await);

@@ -20,7 +20,7 @@ pub(super) fn text(name: &str) -> &'static str {
 async fn each_example_decides_as_described() {
     let fleet = Fleet::start().await;
     fleet.person(v1::Role::Admin, "vera").await;
-    // The policy, the action, the tenant, what is assumed, and the decision.
+    // The policy, the action, the tenant, the caller's group, address or sign-in age, and the expected decision.
     let cases = [
         ("production", "tenant.restore", "prod", "", ApprovalRequired),
         ("production", "tenant.export", "prod", "", ApprovalRequired),

@@ -28,7 +28,7 @@ fn is_public(rpc: Rpc) -> bool {
 }
 
 #[tokio::test]
-async fn grpc_follows_the_table_with_and_without_policies() {
+async fn grpc_follows_the_permissions_table_with_and_without_policies() {
     let world = TestNode::founded().await;
     let mut callers = vec![
         (Role::Node, world.channel_as("spiffe://hospital/node/1")),
@@ -138,7 +138,7 @@ fn snake_case(name: &str) -> String {
 }
 
 #[tokio::test]
-async fn rest_follows_the_table() {
+async fn rest_follows_the_permissions_table() {
     let world = TestNode::founded().await;
     let grpc = crate::api::routes(world.node.clone(), Default::default(), world.shutdown.clone()).unwrap();
     let limits = reeve_web::BodyLimits { bytes: 1 << 20, timeout: TIMEOUT };

@@ -51,7 +51,7 @@ async fn no_policy_widens_a_services_scope_or_stops_an_agent() {
 }
 
 #[tokio::test]
-async fn the_leader_evaluates_each_proposal_again() {
+async fn the_leader_checks_each_proposal_against_the_policies_again() {
     use reeve_domain::access::role::Action;
     use reeve_domain::{Command, Refusal, TenantId};
 
@@ -82,5 +82,9 @@ async fn the_leader_evaluates_each_proposal_again() {
 
     let rule = forbid_on_prod("tenant.suspend").replace(IS_PROD, "!context.approved");
     fleet.apply("p", &rule).await;
-    assert_eq!(propose(fleet.world.state(), true).await, Refusal::PolicyChanged, "it has no approval");
+    assert_eq!(
+        propose(fleet.world.state(), true).await,
+        Refusal::PolicyChanged,
+        "the proposal has no approval"
+    );
 }

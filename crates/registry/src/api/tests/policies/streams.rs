@@ -208,7 +208,7 @@ async fn an_edit_counts_as_a_creation_and_an_export() {
 }
 
 #[tokio::test]
-async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
+async fn large_masking_rules_reach_the_agent_once_and_are_spread_over_several_responses() {
     let fleet = start().await;
     let column = |number| v1::MaskColumn {
         column: format!("a_rather_long_column_{number}"),

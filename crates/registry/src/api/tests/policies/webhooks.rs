@@ -50,7 +50,7 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     let pending: Vec<_> = listed.iter().map(|hook| (hook.name.as_str(), hook.pending)).collect();
     assert_eq!(pending, [("ann", 4), ("bob", 1)]);
 
-    // The stored response must not reveal the secret of a later webhook of that name.
+    // A retry of Bob's request must not reveal the secret of a later webhook with the same name.
     call(admin, Rpc::WebhookRemoveWebhook, json!({"name": "bob"})).await.unwrap();
     as_admin.create_webhook(create("bob")).await.unwrap();
     assert_eq!(reason(&as_bob.create_webhook(create("bob")).await.unwrap_err()), "ALREADY_EXISTS");

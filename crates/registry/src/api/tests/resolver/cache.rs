@@ -1,4 +1,4 @@
-//! A repeated resolution omits what the caller already has, and never predates a change.
+//! A resolution omits the CA if the caller already has it, and a cached resolution is never out of date.
 
 use reeve_domain::digest;
 use reeve_proto::v1::group_service_client::GroupServiceClient;

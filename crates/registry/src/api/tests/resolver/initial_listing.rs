@@ -71,11 +71,13 @@ async fn a_queued_watcher_gets_bookmarks_and_a_stalled_one_loses_its_permit() {
 
     // The permit is taken, so this watcher waits and receives a bookmark.
     let mut waiting = watch(world.channel_as(ADMIN)).await;
-    let Event::Bookmark(bookmark) = next(&mut waiting).await else { panic!("it did not wait") };
+    let Event::Bookmark(bookmark) = next(&mut waiting).await else {
+        panic!("the second watcher did not wait")
+    };
     assert_eq!(bookmark.freshness.unwrap().revision, 0);
     assert_eq!(list(&mut waiting).await, TENANTS);
 
-    // By then the other watcher has lost its permit, and must start again.
+    // By now the stalled watcher has lost its permit, and must start its listing again.
     loop {
         match next(&mut idle).await {
             Event::Initial(_) => {}

@@ -7,7 +7,7 @@ use reeve_proto::v1::session_request::{Health, Message as Up};
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, onboarding, session_request, wait_for};
 use crate::api::tests::*;
 
-/// The outcome of single and batch resolution: an error reason, or "there".
+/// The outcome of single and batch resolution: an error reason, or "resolved".
 async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let single = v1::ResolveRequest { claim: slug("cho-ray"), require_ready, ..Default::default() };
@@ -21,11 +21,11 @@ async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static st
     let item = &among.items[0];
     assert_ne!(item.resolution.is_some(), item.reason != 0, "{item:?}");
     let among = match &item.resolution {
-        Some(there) if there.write.is_some() => "there",
-        Some(_) => "there, without a host",
+        Some(there) if there.write.is_some() => "resolved",
+        Some(_) => "resolved, without a host",
         None => reeve_proto::error::reason_name(item.reason()),
     };
-    [single.map_or_else(|status| reason(&status), |_| "there"), among]
+    [single.map_or_else(|status| reason(&status), |_| "resolved"), among]
 }
 
 /// Reports that the tenant's logins are rejected, until State records it.
@@ -53,10 +53,10 @@ async fn both_calls_give_the_same_reason_and_not_serving_takes_precedence() {
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
-    assert_eq!(resolve_outcomes(&world, true).await, ["there"; 2]);
+    assert_eq!(resolve_outcomes(&world, true).await, ["resolved"; 2]);
 
     turned_away(&world, &mut hand, &created.tenant.unwrap().id).await;
-    assert_eq!(resolve_outcomes(&world, false).await, ["there"; 2]);
+    assert_eq!(resolve_outcomes(&world, false).await, ["resolved"; 2]);
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_READY"; 2]);
 
     let fence = v1::FenceGroupRequest {
@@ -72,5 +72,5 @@ async fn both_calls_give_the_same_reason_and_not_serving_takes_precedence() {
     assert!(world.state().tenants.values().any(|tenant| tenant.unready.is_some()));
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     let shown = resolve_outcomes(&world, false).await;
-    assert_eq!(shown, ["TENANT_NOT_SERVING", "there, without a host"]);
+    assert_eq!(shown, ["TENANT_NOT_SERVING", "resolved, without a host"]);
 }

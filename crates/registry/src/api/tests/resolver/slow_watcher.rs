@@ -1,4 +1,4 @@
-//! A watcher that stops reading is notified that it lagged, loses nothing and blocks no other (etcd 17529).
+//! A watcher that stops reading is notified that it lagged, loses no change and blocks no other watcher (etcd 17529).
 
 use futures::StreamExt as _;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -27,7 +27,7 @@ async fn read(
 ) -> Option<u64> {
     while received.len() < wanted {
         let message = tokio::time::timeout(TIMEOUT, watch.message()).await;
-        match message.expect("silence").unwrap().unwrap().event.unwrap() {
+        match message.expect("no message arrived in time").unwrap().unwrap().event.unwrap() {
             Event::Delta(delta) => {
                 assert_eq!((delta.changed.len(), delta.removed_tenant_ids.len()), (1, 0));
                 received.push((delta.revision, delta.changed[0].tenant_id.clone()));

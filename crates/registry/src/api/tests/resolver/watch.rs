@@ -11,7 +11,7 @@ use crate::api::tests::*;
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Result<Event, Status> {
     let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream is silent")?;
-    Ok(message.expect("the stream ended early").event.expect("an event"))
+    Ok(message.expect("the stream ended early").event.expect("the message has no event"))
 }
 
 /// The next event that is not a bookmark.
@@ -25,7 +25,7 @@ async fn news(watch: &mut Streaming<v1::WatchResponse>) -> Event {
 }
 
 #[tokio::test]
-async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
+async fn a_resumed_watch_gets_each_later_change_exactly_once() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let mut first = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
@@ -49,7 +49,7 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
     let mut second = resolver.watch(again).await.unwrap().into_inner();
     let (mut last, mut hosts) = (done.revision, Vec::new());
     loop {
-        let Event::Delta(delta) = news(&mut second).await else { panic!("something other than a change") };
+        let Event::Delta(delta) = news(&mut second).await else { panic!("expected Delta") };
         assert!(delta.revision > last);
         last = delta.revision;
         let resolution = &delta.changed[0];
@@ -83,7 +83,7 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_start_before_the_retained_history_gets_compacted() {
+async fn a_watch_from_before_the_retained_history_gets_a_compacted_event() {
     let world = TestNode::founded().await;
     world.node.hub.restart_after(reeve_domain::Revision(50));
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
@@ -123,7 +123,7 @@ async fn a_revoked_watchers_stream_ends_with_principal_revoked() {
 /// A watcher may resume on a node that lags the one it used before. It must get a not-caught-up error, and no old
 /// changes (etcd 20221).
 #[tokio::test]
-async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
+async fn a_watch_from_a_revision_ahead_of_this_node_fails_with_not_caught_up() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let ahead = v1::WatchRequest { after_revision: world.state().revision.0 + 1_000, ..Default::default() };
@@ -226,7 +226,7 @@ async fn a_limited_watcher_gets_only_its_tenants_while_others_get_all() {
     for stream in &mut streams {
         let (mut slugs, mut has_served) = (Vec::new(), false);
         loop {
-            let Event::Delta(delta) = news(stream).await else { panic!("something other than a change") };
+            let Event::Delta(delta) = news(stream).await else { panic!("expected Delta") };
             let changed = &delta.changed[0];
             slugs.push(changed.slug.clone());
             if changed.slug == "cho-ray" {

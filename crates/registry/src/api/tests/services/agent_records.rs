@@ -62,12 +62,12 @@ async fn a_record_is_sent_again_only_if_its_own_fields_change() {
 }
 
 #[tokio::test]
-async fn sessions_are_woken_by_work_and_by_nothing_else() {
+async fn agent_sessions_are_woken_by_steps_and_new_principals_but_not_by_a_suspension() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     let wakes = |since| world.node.consensus.wait_for_work(since).now_or_never().is_some();
     let before = world.state().revision;
     hand.carry_out(&ONBOARD).await;
-    assert!(wakes(before), "steps have ended");
+    assert!(wakes(before), "a finished step must wake the sessions");
 
     let before = world.state().revision;
     let suspended = v1::SuspendTenantRequest {
@@ -80,5 +80,5 @@ async fn sessions_are_woken_by_work_and_by_nothing_else() {
     assert!(world.state().revision > before && !wakes(before));
 
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
-    assert!(wakes(before), "rights have changed");
+    assert!(wakes(before), "a new principal must wake the sessions");
 }

@@ -1,4 +1,4 @@
-//! BackupService with a fake agent: dry runs, what agents may open, and paging.
+//! BackupService with a fake agent: dry runs, which stores and keys an agent may fetch, and paging.
 
 use std::collections::BTreeSet;
 

@@ -129,7 +129,7 @@ async fn create(node: &TestNode, slug: &str) {
 
 #[track_caller]
 fn assert_refused<T>(result: Result<T, Status>, words: &str) {
-    let Err(status) = result else { panic!("it was accepted") };
+    let Err(status) = result else { panic!("the call was not refused") };
     assert!(status.message().contains(words), "{status:?}");
 }
 

@@ -89,7 +89,7 @@ async fn end_of(mut stream: tonic::Streaming<v1::TailRecordsResponse>) -> &'stat
 }
 
 #[tokio::test]
-async fn a_stolen_token_stops_at_revocation_and_its_name_does_not_revive_it() {
+async fn a_revoked_token_stops_working_and_reusing_its_name_does_not_revive_it() {
     let world = TestNode::founded().await;
     let web = Web::of(&world, Options::default());
     let stolen = api_token(&world, "report", v1::Role::Auditor, &[]).await;
@@ -121,7 +121,7 @@ async fn a_stolen_token_stops_at_revocation_and_its_name_does_not_revive_it() {
 }
 
 #[tokio::test]
-async fn an_expiry_ends_open_streams() {
+async fn a_tokens_expiry_ends_its_open_streams() {
     let world = TestNode::founded().await;
     let web = Web::of(&world, Options::default());
     let mut admin = IdentityServiceClient::new(world.channel_as(ADMIN));
@@ -246,7 +246,7 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
     let link = service.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
     assert_eq!(outcome(link), "PERMISSION_DENIED");
 
-    // A certificate that the CA signed is refused unless a session names it.
+    // A certificate for an SSO or token identity is refused unless it belongs to a session, even if the CA signed it.
     for kind in ["sso/ann", "token/ci"] {
         let mut access = AccessServiceClient::new(world.channel_as(&format!("spiffe://hospital/{kind}")));
         assert_eq!(outcome(access.who_am_i(v1::WhoAmIRequest {}).await), "SIGN_IN_REQUIRED");

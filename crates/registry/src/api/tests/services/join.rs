@@ -101,7 +101,8 @@ async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
     file
 }
 
-/// A node's old certificate can replace a join token, but only once, because its rights end with the old id.
+/// A node can rejoin with its old certificate instead of a join token. That works only once, because the certificate
+/// loses its rights when the old id is removed.
 #[tokio::test]
 async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     let world = TestNode::founded().await;
@@ -219,8 +220,8 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     assert_eq!(world.state().nodes.len(), 1);
 }
 
-/// Repeating a join request returns the original response, with the old id. An interrupted rejoin may find and repeat
-/// the old node's leftover request. It must not take the id in that response for its new id.
+/// Repeating a join request returns the original response, with the old id. An interrupted rejoin may find the request
+/// that is left over from the node's first join, and repeat it. The rejoin must not mistake the old id for a new one.
 #[tokio::test]
 async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     let world = TestNode::founded().await;
@@ -241,7 +242,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     leave_request();
     let refused = rejoin::rejoin(&config, Some(&first)).await.unwrap_err();
     assert!(!data.join("owner.json").exists(), "{refused:#}");
-    // The rejoin was interrupted too, in a release that left the request in place.
+    // The rejoin was interrupted too. It ran an earlier release, which left the request in place.
     leave_request();
     let refused = format!("{:#}", rejoin::rejoin(&config, Some(&first)).await.unwrap_err());
     assert!(refused.contains("its old id 2"), "{refused}");
@@ -252,7 +253,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     assert_eq!((done.id, done.was), (3, Some(2)));
     assert_eq!(rejoin::former(&data).unwrap(), [2].into());
 
-    // Interrupted after receiving the new id: the node sends no further request.
+    // A rejoin that was interrupted after it received the new id sends no further request.
     let note = r#"{"was":2,"quarantine":"quarantine-1","former":[],"joined":3}"#;
     std::fs::write(data.join("rejoin.json"), note).unwrap();
     leave_request();

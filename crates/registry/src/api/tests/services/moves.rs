@@ -1,4 +1,4 @@
-//! An online move with fake agents: its plan, the inputs of its steps, the hold and the switch.
+//! An online move with fake agents: its plan, the inputs of its steps, pausing clients, and the switch to the target.
 
 use reeve_domain::machine::operation::Goal;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;

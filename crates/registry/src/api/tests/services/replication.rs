@@ -173,7 +173,7 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
     assert_eq!((history[0].cause(), history[0].to.as_str()), (v1::promotion::Cause::PrimaryLost, "vn-2"));
     shows(&node, &["reeve_failovers_total{cause=\"primary_lost\"} 1\n"]).await;
 
-    // Late reports of the old epoch.
+    // Late reports from the old epoch change nothing, and get no lease.
     let stopped = Report { epoch: Epoch(1), ..Default::default() };
     for (member, late) in [(&one, primary(1, "vn-2")), (&two, stopped)] {
         let (topology, lease) = member.sync(&late).await;
@@ -273,7 +273,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
 }
 
 #[tokio::test]
-async fn a_single_member_gets_leases_and_its_admission_whatever_the_rate_limit() {
+async fn a_single_member_gets_its_admission_list_and_lease_renewals_are_not_rate_limited() {
     let rates = Rates { write: Rate::new(1, 10), ..Rates::default() };
     let (node, mut agent, created) = onboarding_in(TestNode::with_rates(rates).await, "cho-ray").await;
     let one = Member::of(&node, "vn-1");
@@ -298,7 +298,7 @@ async fn a_single_member_gets_leases_and_its_admission_whatever_the_rate_limit()
 }
 
 #[tokio::test]
-async fn a_token_for_a_standby_that_could_not_join_is_refused() {
+async fn no_join_token_is_created_for_a_standby_that_would_be_unable_to_join() {
     let node = TestNode::founded().await;
     join_agent(&node, "vn-1").await;
     let mut access = AccessServiceClient::new(node.channel_as(ADMIN));

@@ -107,7 +107,7 @@ async fn a_report_with_the_wrong_epoch_is_refused_and_heartbeats_are_acknowledge
     assert!(refused.contains("epoch"), "{refused}");
     let beat = Beat { sequence: 9, ..Default::default() };
     hand.up.send(session_request(Up::Beat(beat))).await.unwrap();
-    let Down::BeatAck(ack) = hand.next().await else { panic!("no answer to a beat") };
+    let Down::BeatAck(ack) = hand.next().await else { panic!("expected BeatAck") };
     assert!(ack.leader_heard && !ack.freshness.unwrap().stale);
     assert_eq!(ack.sequence, 9);
     assert_eq!(hand.report(&order, Outcome::Done, order.epoch).await, "");

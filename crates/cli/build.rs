@@ -12,7 +12,7 @@ fn main() {
     {
         println!("cargo::rerun-if-changed={log}");
     }
-    // Unpacked sources may lie inside some other repository.
+    // Use `HEAD` only if git tracks this file, because unpacked sources may lie inside an unrelated repository.
     let head = || git(&["ls-files", "build.rs"]).and_then(|_| git(&["rev-parse", "--short=12", "HEAD"]));
     let commit = env::var("REEVE_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = commit.or_else(head).unwrap_or_else(|| "unknown".to_owned());

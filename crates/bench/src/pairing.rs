@@ -36,7 +36,7 @@ pub struct Comparison {
     pub peer: f64,
     /// The median of the rounds' ratios; not the ratio of the medians.
     pub ratio: f64,
-    /// The rounds' least and greatest ratio.
+    /// The lowest and the highest ratio of any round.
     pub range: [f64; 2],
     /// The values that the comparison was computed from.
     pub rounds: Rounds,

@@ -152,7 +152,7 @@ pub struct Row {
     pub ours: f64,
     pub peer: Option<f64>,
     pub ratio: Option<f64>,
-    /// The least and the greatest of the paired ratios.
+    /// The lowest and the highest ratio of any round.
     pub ratio_range: Option<[f64; 2]>,
     /// The CPU time of all nodes per call in microseconds, for Reeve and for the peer.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rounds_of_a_row_are_kept_and_a_single_value_has_none() {
+    fn only_rows_with_a_peer_keep_their_rounds() {
         let unpaired = Row::unpaired(2.2, Unit::Seconds, Settings::default());
         let part = Summary::of_part(vec![("write_1_vs_etcd", row()), ("tenants_100k_list_all_s", unpaired)]);
         let rounds = serde_json::to_value(part.rounds()).unwrap();

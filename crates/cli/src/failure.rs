@@ -335,12 +335,12 @@ mod tests {
             let failure = Failure::from(error::status(reason, "x", &[]));
             assert_eq!(failure.exit as u8, code, "{reason:?}");
             assert_eq!(failure.reason, Some(reason));
-            assert!(!failure.fix.is_empty(), "{reason:?} has a fix");
+            assert!(!failure.fix.is_empty(), "{reason:?} has no suggested fix");
         }
     }
 
     #[test]
-    fn no_response_is_unavailable_and_a_bad_setting_is_a_usage_error() {
+    fn an_unreachable_node_exits_as_unavailable_and_a_bad_setting_as_a_usage_error() {
         let dead = Failure::from(Status::unavailable("connection refused"));
         assert_eq!((dead.exit, dead.why.as_str()), (Exit::Unavailable, "connection refused"));
         let bad = Failure::from(reeve_client::Error::Invalid { what: "nodes", why: "none".into() });

@@ -26,9 +26,9 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Fails if `path` holds something other than `kind`. `is_ours` decides that from the content.
+/// Fails if the file at `path` is not of the expected `kind`, which `is_ours` decides from its content.
 ///
-/// A missing or empty file holds nothing to lose, and neither does a pipe or a device.
+/// Accepts a missing or empty file, a pipe and a device, because they have no content to lose.
 pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -> bool) -> io::Result<()> {
     if !path.is_file() {
         return Ok(());

@@ -19,7 +19,7 @@ pub fn main() -> std::io::Result<ExitCode> {
     Ok(code)
 }
 
-/// Logs errors to standard error, or whatever `REEVE_LOG` selects.
+/// Sends logs to standard error. Only errors are logged, unless `REEVE_LOG` selects more.
 fn start_logs() {
     let filter = tracing_subscriber::EnvFilter::try_from_env("REEVE_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("error"));

@@ -357,12 +357,15 @@ mod tests {
             };
             let has = |flag: &str| verb.get_arguments().any(|arg| arg.get_long() == Some(flag));
             assert_eq!(has("dry-run"), matches!(row.effect, Changes | Destroys), "--dry-run of{path}");
-            assert!(row.is_destructive() || !has("confirm"), "{path} has --confirm, so it is destructive");
+            assert!(
+                row.is_destructive() || !has("confirm"),
+                "{path} has --confirm, so VERBS must mark it as destructive"
+            );
         });
     }
 
     #[test]
-    fn every_spelling_leads_to_the_same_verb_under_every_noun() {
+    fn common_synonyms_of_a_verb_work_under_every_noun() {
         let spellings: [&[&str]; 3] = [&["ls", "list"], &["rm", "delete", "remove"], &["show", "get"]];
         let mut checked = 0;
         walk(&command(), "reeve", &mut |path, noun| {
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn show_and_get_reach_status_where_a_noun_has_no_show() {
+    fn show_and_get_are_aliases_of_status_if_a_noun_has_no_show() {
         let root = command();
         let meaning =
             |noun: &str, word: &str| Some(root.find_subcommand(noun)?.find_subcommand(word)?.get_name());

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_names_its_clients_once() {
+    fn a_rotation_reports_the_clients_it_waits_for_once() {
         let mut draining = operation(State::Running, &[(step::State::Open, 1)]);
         draining.steps[0].name = "drain_clients".into();
         draining.waits_for = "svc/ehr".into();
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn each_end_has_its_own_exit_code() {
+    fn each_final_state_has_its_own_exit_code() {
         let code = |state, goal| verdict(&operation(state, &[]), goal).err().map(|f| f.exit as u8);
         assert_eq!(code(State::Done, ExpectedOutcome::Done), None);
         assert_eq!(code(State::Undone, ExpectedOutcome::Done), Some(8));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_wraps_below_the_last_column() {
+    fn a_long_line_wraps_and_continues_in_the_last_column() {
         let text = "create roles       agent/vn-1       206 ms  roles: group, owner, two logins";
         assert_eq!(fitted(text, None), text);
         assert_eq!(fitted(text, Some(80)), text);

@@ -20,7 +20,7 @@ const DOMAIN: &str = "bench.example";
 const SCHEMA: &str =
     "CREATE TABLE note (id bigserial PRIMARY KEY, patient int, written timestamptz DEFAULT now(), body text);
     CREATE INDEX ON note (patient);";
-/// About 20 MB, which compress to a quarter.
+/// Inserts about 20 MB of rows, which compress to a quarter of that size.
 const FILL: &str = "INSERT INTO note (patient, body) SELECT random() * 1e6, \
     'Seen on the ward; stable, to be reviewed tomorrow. ' || repeat(md5(random()::text) || ' ', 2) || md5(n::text) \
     FROM generate_series(1, 85000) n";

@@ -118,7 +118,7 @@ mod tests {
     const ROUNDS: &str = r#"{"write_1_vs_etcd": {"ours": [300, 200], "peer": [100, 90]}}"#;
 
     #[test]
-    fn a_summary_is_read_with_its_rounds_and_without() {
+    fn a_summary_is_read_with_or_without_its_rounds() {
         let seen = StoredResults::parse(SUMMARY, Some(ROUNDS)).unwrap();
         let [ours, peer] = seen.sides("write_1_vs_etcd").unwrap();
         assert_eq!((ours.value, ours.range), (250.0, Some([200.0, 300.0])));

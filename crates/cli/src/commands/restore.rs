@@ -226,10 +226,10 @@ async fn copy(
 
 fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {
     let why = match window.closed_reason.as_str() {
-        "" => "no WAL archive holds it",
+        "" => "no WAL archive holds its data",
         reason => reason,
     };
-    let why = format!("--time latest: it cannot be restored to any time; {why}");
+    let why = format!("--time latest: the tenant cannot be restored to any point in time; {why}");
     Failure::usage(format!("{slug} was not restored"), why)
         .fix("restore its last backup with --backup latest")
 }

@@ -137,7 +137,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         name,
         url: args.url,
         event_types: args.event_types,
-        // Send the CA in this field instead of in `credentials`, which a registry of release 0.2 does not know.
+        // Send the CA in this field, because a registry of release 0.2 does not know the `credentials` field.
         ca_pem: std::mem::take(&mut credentials.ca_pem),
         credentials: Some(credentials).filter(|rest| *rest != v1::SinkCredentials::default()),
         validate_only: trial.dry_run,
@@ -178,7 +178,7 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     }
     session.say("this is the new signing secret; it is not shown again");
     session.say(&match details.overlap_end_time.as_str() {
-        "" => "the former secret signs no further request".to_owned(),
+        "" => "the former secret no longer signs requests".to_owned(),
         end => format!("the former secret also signs each request until {}", to_the_second(end)),
     });
     session.print(&NewWebhook { secret: updated.secret_key, details })

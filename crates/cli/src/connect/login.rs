@@ -71,7 +71,7 @@ fn sql_session(session: &Session) -> Option<Session> {
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
     let sql = Contexts::load(&context_file::path().ok()?).ok()?.contexts.remove(&name)?;
-    // One shared root is enough to show the same cluster. During a CA rotation, one context may lack the other root.
+    // One shared root proves that the cluster is the same. During a CA rotation, one context may have only one root.
     let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
     let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
     if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {

@@ -13,7 +13,7 @@ use super::servers::primary_first;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// The registry responds once the primary has created the login, and waits no longer than this.
+/// How long to wait for the registry, which responds only once the primary has created the login.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The flags that choose a personal login in place of the application's.

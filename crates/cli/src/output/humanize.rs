@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_read_plainly() {
+    fn times_and_sizes_are_formatted_for_display() {
         let at = |seconds, nanos| Some(prost_types::Timestamp { seconds, nanos });
         assert_eq!(time(at(0, 0)), "1970-01-01T00:00:00Z");
         assert_eq!(time(at(1_795_472_100, 250_000_000)), "2026-11-23T22:15:00.25Z");

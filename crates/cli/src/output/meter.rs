@@ -52,7 +52,7 @@ impl fmt::Display for StepProgress {
 #[derive(Default)]
 pub struct Meter {
     last: Option<StepProgress>,
-    /// Shown in place of the step's progress.
+    /// A move's progress, which is shown in place of the step's.
     of_move: Option<String>,
     line: Option<ProgressBar>,
     logged: Option<Instant>,

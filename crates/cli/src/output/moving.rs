@@ -223,7 +223,7 @@ impl MoveStatus {
             "" => format!("to {}", self.to_group),
             from => format!("from {from} to {}", self.to_group),
         };
-        let mode = plan.online.map_or("whether online was not checked", |_| plan.mode());
+        let mode = plan.online.map_or("not checked whether it can be online", |_| plan.mode());
         let expected = plan.expected_pause_ms.filter(|_| self.paused_ms.is_none());
         let in_pause = plan.pause_bytes.filter(|size| *size > 0);
         [

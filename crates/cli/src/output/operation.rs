@@ -123,7 +123,7 @@ impl Operation {
             true => ("would wait for", self.waits_for.clone()),
             false => ("waits for", self.once_started(&self.waits_for)),
         };
-        // In a dry run, hide the id of a backup that would be created. Other kinds read a backup that already exists.
+        // A dry run of a backup or a move creates no backup, so hide that id. Other kinds read an existing backup.
         let backup = match self.kind.as_str() {
             "backup" | "move" => self.once_started(&self.backup_id),
             _ => self.backup_id.clone(),

@@ -119,7 +119,7 @@ impl Session {
         }
     }
 
-    /// Renews the certificate if this run has used it and it is due. The error is a warning for the user.
+    /// Renews the certificate, if this run has used it and renewal is due. The error is a warning for the user.
     pub async fn renew(&self) -> Result<(), String> {
         match self.connection.get() {
             Some(used) => renewal::renew_if_due(&used.api, &used.credentials, &used.files).await,
@@ -314,7 +314,8 @@ impl Session {
     pub fn context(&self) -> Result<(String, context_file::Context), Failure> {
         let path = context_file::path()?;
         let mut contexts = Contexts::load(&path)?;
-        let fix = "start one with `reeve dev`, enroll with `reeve cluster enroll`, or pass --nodes, --ca, --cert and --key";
+        let fix = "start a local cluster with `reeve dev`, enroll with `reeve cluster enroll`, or pass \
+                   --nodes, --ca, --cert and --key";
         let Some(name) = self.globals.context.clone().or(contexts.current) else {
             let why = format!("{} names no current context", path.display());
             return Err(Failure::usage("no cluster is selected", why).fix(fix));

@@ -12,13 +12,13 @@ use crate::output::time;
 
 /// The timeout of a renewal. It is short, because the command's result is already printed and the next command retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Before the CLI could renew certificates, people's certificates had this lifetime. Such a certificate is renewed
-/// after only `OLD_RENEWS_AFTER`.
+/// The lifetime of people's certificates that were issued before the CLI could renew them. Such a certificate is due
+/// for renewal once it is `OLD_RENEWS_AFTER` old.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
 
-/// Renews if that is due. The error is a warning for the user.
+/// Renews the certificate if renewal is due. The error is a warning for the user.
 pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
     let expires = credentials.not_after();
     // Nodes and agents renew through other calls.
@@ -29,7 +29,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
         Ok(Ok(())) => {
             // During a CA rotation, this call tells the registry that the user has a current certificate. If it fails,
-            // `reeve ca status` only keeps listing the user as behind.
+            // the only effect is that `reeve ca status` keeps listing the user as behind.
             let _ = is_outdated(api, credentials, TIMEOUT).await;
             return Ok(());
         }

@@ -67,7 +67,7 @@ fn snake(name: &str) -> String {
 }
 
 #[test]
-fn every_call_has_a_verb_or_a_program() -> Result<()> {
+fn every_rpc_is_called_by_a_command_or_a_listed_program() -> Result<()> {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (mut protos, mut files) = (Vec::new(), Vec::new());
     sources(&home.join("../../proto/reeve/v1"), &mut protos)?;

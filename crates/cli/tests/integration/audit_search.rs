@@ -47,7 +47,7 @@ async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<Str
     let id = |event: &Value| event["id"].to_string();
     let wanted: BTreeSet<String> = events.iter().map(id).collect();
     ensure!(wanted.len() == events.len() && events.len() > 20, "{found}");
-    until("the SIEM", TIMEOUT, async || {
+    until("the SIEM to receive every record", TIMEOUT, async || {
         let mut missing = wanted.clone();
         for record in received()? {
             missing.remove(&id(&serde_json::from_str(&record)?));
@@ -112,7 +112,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
     let hue = app.admin.json("tenant get hue", 0)?;
     let database = hue["id"].as_str().context("no id")?;
     agent.kill9_and_keep_down()?;
-    until("the registry to miss the agent", TIMEOUT, async || {
+    until("the registry to notice that the agent is down", TIMEOUT, async || {
         let members = fleet.replication(GROUP).await?.members;
         Ok((members[0].role() != v1::MemberRole::Primary).then_some(()))
     })
@@ -188,7 +188,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     set_store(&fleet, true)?;
     let records = Arc::new(Mutex::new(Vec::new()));
     let siem = tokio::spawn(receive_syslog(listener, records.clone()));
-    until("the lost host to be named", TIMEOUT, async || {
+    until("`audit search` to warn about the lost host", TIMEOUT, async || {
         app.expect("audit search --tenant hue", 0, &["has not reported lately"]).map(Some)
     })
     .await?;

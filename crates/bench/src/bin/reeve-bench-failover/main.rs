@@ -87,7 +87,7 @@ type Measured = (Fault, &'static str, Vec<f64>);
 trait Cluster {
     /// How a client connects to each member.
     fn logins(&self) -> Vec<PgConnectOptions>;
-    /// Waits until all standbys stream and commits wait for one, and returns the primary.
+    /// Waits until all standbys stream and one of them is synchronous. Returns the primary.
     async fn wait_healthy(&self) -> Result<usize>;
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()>;
     /// Ends all processes of a member's host, and starts it again.

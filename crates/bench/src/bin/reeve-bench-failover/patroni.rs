@@ -232,7 +232,7 @@ impl Cluster for Patroni {
     async fn reboot(&self, member: usize) -> Result<()> {
         let member = &self.members[member];
         kill(&member.dir);
-        until("the end of a member's processes", TIMEOUT, async || {
+        until("a member's processes to exit", TIMEOUT, async || {
             Ok(processes(&member.dir).is_empty().then_some(()))
         })
         .await?;

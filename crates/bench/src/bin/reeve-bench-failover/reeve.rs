@@ -17,7 +17,7 @@ use crate::{Cluster, Fault, MEMBERS, TIMEOUT};
 const REGION: &str = "vn";
 const GROUP: &str = "vn-1";
 const DOMAIN: &str = "bench.example";
-/// After a crash, a former primary with many tenants syncs and rewinds a great many files.
+/// This is long because, after a crash, a former primary with many tenants must sync and rewind many files.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub struct Reeve {

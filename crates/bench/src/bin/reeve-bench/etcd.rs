@@ -1,4 +1,4 @@
-//! Runs a three-node etcd on the same disk with mutual TLS, and puts load on it.
+//! Runs a three-node etcd with mutual TLS, on the same disk as Reeve's registry, and puts load on it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -183,7 +183,7 @@ impl Member {
         Ok(())
     }
 
-    /// Fails with the end of its log if it has exited.
+    /// Fails if the member has exited, and reports the last line of its log.
     fn ensure_running(&self) -> Result<()> {
         let mut child = self.child.lock();
         let ended = child.as_mut().and_then(|child| child.try_wait().ok().flatten());

@@ -50,7 +50,7 @@ pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
             *sum = [sum[0] + tally.quantile_ms(0.5), sum[1] + tally.quantile_ms(0.99)];
         }
         say(&format!(
-            "{tenants} tenants rotated in {:.1} s; p50 {:.2} to {:.2} ms, p99 {:.2} to {:.2} ms",
+            "{tenants} tenants rotated in {:.1} s; p50 went from {:.2} to {:.2} ms, p99 from {:.2} to {:.2} ms",
             took?.as_secs_f64(),
             baseline.quantile_ms(0.5),
             during.quantile_ms(0.5),

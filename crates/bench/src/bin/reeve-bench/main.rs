@@ -29,8 +29,8 @@ use self::etcd::Etcd;
 use self::plan::Plan;
 use self::registry::Registry;
 
-/// The load generator shares its cores with the nodes. With the system allocator, it spends a sixth of its time
-/// allocating.
+/// The load generator shares its cores with the nodes, so it must be cheap. With the system allocator, it would spend
+/// a sixth of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

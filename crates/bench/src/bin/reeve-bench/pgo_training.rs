@@ -15,7 +15,7 @@ use crate::say;
 
 /// The numbers of concurrent writes. A single write takes different code paths than many do.
 const WRITING: [usize; 3] = [1, 16, 256];
-/// How often all tenants are listed.
+/// How many times all tenants are listed.
 const LISTINGS: usize = 100;
 
 pub async fn run(plan: &Plan, program: &Path) -> Result<()> {

@@ -32,8 +32,8 @@ const PROFILED_CHANGES_MAX: u64 = 90_000;
 
 /// The most tenants that are created through the API. More would take hours, and exceed the request id limit.
 const ONBOARDED_MAX: usize = 200_000;
-/// The write load that measures snapshots runs one period longer for every this many tenants. Larger snapshots take
-/// longer, and every node must complete several.
+/// The write load that measures snapshots runs for 30 s (12 s with `--quick`) for every this many tenants. Larger
+/// snapshots take longer, and every node must complete several.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]

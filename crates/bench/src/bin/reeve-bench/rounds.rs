@@ -125,8 +125,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
 
 /// Measures etcd's reads, then resolves, then empty calls, so that resolves run next to both of their baselines.
 ///
-/// A shared machine's speed varies more within five seconds than resolves differ from empty calls. So those two
-/// alternate in short slices.
+/// Resolves and empty calls alternate in short slices. They differ in speed by less than a shared machine's speed
+/// varies within five seconds.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [

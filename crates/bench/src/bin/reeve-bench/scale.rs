@@ -285,7 +285,7 @@ async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Snapsho
     let made = after.1 - before.1;
     ensure!(made >= fleet.nodes().len() as f64, "only {made} snapshots were written meanwhile");
     say(&format!(
-        "{made} snapshots; longest write {:.1} ms without and {:.1} ms with",
+        "{made} snapshots; longest write {:.1} ms without snapshots and {:.1} ms with them",
         without.max_ms(),
         with.max_ms()
     ));
@@ -326,7 +326,8 @@ async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
 /// How long a restarted follower takes to catch up from a snapshot, after the leader has purged the entries it lacks.
 async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     let leader = fleet.leader().await?.id();
-    let away = fleet.nodes().iter().find(|node| node.id() != leader).context("one node only")?;
+    let away =
+        fleet.nodes().iter().find(|node| node.id() != leader).context("the registry has no follower")?;
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
@@ -349,7 +350,7 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     wait_for(away, revision).await?;
     let took = began.elapsed();
     let (_, installed) = snapshots_of(away, "install").await?;
-    ensure!(installed > 0.0, "it has caught up from the log, not by a snapshot");
+    ensure!(installed > 0.0, "the follower caught up from the log, not from a snapshot");
     Ok(took)
 }
 
@@ -414,7 +415,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;
     for node in fleet.nodes() {
-        until_precisely("a node to read its files again", TIMEOUT, async || {
+        until_precisely("a node to scrub its files", TIMEOUT, async || {
             let page = http::get(node.http(), "/metrics").await?;
             let last = process_stats::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
             Ok((last > 0.0).then_some(()))

@@ -57,7 +57,7 @@ pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
     for old in REPLACED.map(|name| folder.join(name)) {
         fs::remove_dir_all(&old).or_else(|_| fs::remove_file(&old))?;
     }
-    let own = state.nodes.get(&NodeId(node.id())).context("it is not in the tenant catalog")?;
+    let own = state.nodes.get(&NodeId(node.id())).context("the node is not a member of its own cluster")?;
     plant(folder, cluster, node.id(), &own.peer, sealer, &state).await?;
     node.start()
 }

@@ -130,7 +130,7 @@ impl Plan {
             count => Err(Failure::new(
                 Exit::Conflict,
                 format!("{count} of the proposed moves would fail"),
-                "too many tenants cannot move to plan without all of them",
+                "the planner kept finding tenants that cannot move, and stopped replanning",
             )
             .fix("remove the causes, or name those tenants with --exclude")),
         }
@@ -174,7 +174,7 @@ impl Plan {
         let unsettled: Vec<&str> = unsettled.map(|group| &*group.group).collect();
         if !unsettled.is_empty() {
             notes.push(format!(
-                "Load is not evened out for {}: the leader has watched it for less than a minute",
+                "Load is not evened out for {}: the leader has measured the load for less than a minute",
                 unsettled.join(", ")
             ));
         }
@@ -185,7 +185,8 @@ impl Plan {
         }
         if !self.moves.is_empty() {
             notes.push(
-                "A source keeps each former database, and so its disk space, for 7 days by default or until `reeve restore discard`"
+                "A moved tenant's former database stays on the source group, using disk space, for 7 days by default \
+                 or until `reeve restore discard`"
                     .to_owned(),
             );
         }

@@ -76,7 +76,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
             Failure::new(Exit::NeedsPerson, what, &rollout.detail).fix(format!(
                 "remove the cause, then run `reeve rollout exec {channel} --name {} -- COMMAND` again. To change or \
                  withdraw a migration, abort the rollout if it is open, and use a new name. A database that has run \
-                 the migration keeps its changes, so also add one that undoes them where they exist",
+                 the migration keeps its changes, so also add a migration that undoes them if present",
                 rollout.to_version_name
             ))
         }

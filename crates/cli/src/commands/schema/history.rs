@@ -49,7 +49,7 @@ impl HistoryArgs {
     ) -> Result<Changes<'a>, Failure> {
         if self.allow_out_of_order && folder.layout == Layout::GolangMigrate {
             let why = "its history table holds one number, and cannot record that a lower one ran later";
-            let failure = Failure::usage("golang-migrate has no migrations out of order", why);
+            let failure = Failure::usage("golang-migrate cannot run migrations out of order", why);
             return Err(failure.fix("renumber the new file so that it comes last"));
         }
         let versions: Vec<Stored<'_>> = channel.versions.iter().map(stored).collect();
@@ -91,7 +91,7 @@ impl HistoryArgs {
         if !removed.is_empty() {
             warnings.push(format!(
                 "this push removes {} from the channel: new tenants will not run them, and existing tenants keep what \
-                 they made. If that is a mistake, push again with the files, and with every --location",
+                 those files created. If that is a mistake, push again with the files, and with every --location",
                 removed.join(", ")
             ));
         }
@@ -100,8 +100,8 @@ impl HistoryArgs {
             self.allow_out_of_order && !folder.squashed.is_empty() && folder.layout == Layout::Flyway;
         if let Some(first) = first.filter(|first| is_below_start && first.starts_with('B')) {
             warnings.push(format!(
-                "the channel begins with {first}, so no tenant runs a file with that number or a lower one; give a \
-                 file that was merged late a higher number"
+                "the channel begins with {first}, so no tenant runs a file with that number or a lower one; if a \
+                 file was merged late, give it a higher number"
             ));
         }
         warnings

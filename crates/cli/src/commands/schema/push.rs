@@ -97,8 +97,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     })?;
     let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
-    // Also send default options if the folder needs a recent agent. The registry withholds a channel that has options
-    // from older agents.
+    // If the folder needs a recent agent, send options even when they are all defaults: the registry withholds any
+    // channel that has options from older agents.
     let needs_options = before.options.is_some()
         || merged != Default::default()
         || folder.bootstrap.is_some()

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_found_as_diesels_table_spells_it() {
+    fn a_version_is_found_by_its_name_in_diesels_history_table() {
         let names = ["00000000000000_setup", "2017-11-23-064836_users"];
         let channel = |names: &[&str]| {
             let version =

@@ -31,7 +31,10 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
         let path = &version.down_file.as_ref().unwrap_or(&version.file).path;
         let errors = match version.down(folder.layout) {
             Ok(Some(script)) if script.statements.is_empty() => {
-                session.say(&format!("warning: {path}: the down script is empty, so after a rollback this version runs a second time"));
+                session.say(&format!(
+                    "warning: {path}: the down script is empty, so a rollback undoes nothing, and \
+                     the next rollout runs this version a second time"
+                ));
                 Vec::new()
             }
             Ok(script) => script.map(|script| syntax_errors(path, &script.statements)).unwrap_or_default(),
@@ -96,7 +99,9 @@ pub(super) fn about_roles(
                     return Err(failure.fix(format!("if that is acceptable, push with --role {role}=owner")));
                 }
                 RoleNote::PartialGrant => "the application is granted some privileges, and has the others automatically; to give it only what the files grant, push with --grants stated".to_owned(),
-                RoleNote::RevokesColumn => "revoking a column has no effect while the application has the whole table; revoke the table, and grant the other columns".to_owned(),
+                RoleNote::RevokesColumn => "revoking a privilege on a column has no effect while the application has \
+                    it on the whole table; \
+                    revoke it on the table, and grant it on the other columns".to_owned(),
                 RoleNote::NameInText(role) => format!("'{role}' is text here, and is not mapped: no role of a tenant has that name"),
                 RoleNote::Skipped => "skipped: Reeve sets the attributes, settings and members of a tenant's roles, and their privileges on the database".to_owned(),
                 RoleNote::GrantsCreate => "CREATE on a schema is not granted: only migrations create objects".to_owned(),

@@ -73,7 +73,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
 }
 
 pub async fn tenants(session: &Session) -> Found {
-    // Ask only for active tenants' warnings, because a suspended, provisioning or deleting tenant always has one.
+    // Ask for the warnings of active tenants only: a suspended, provisioning or deleting tenant always has a warning.
     let (bad, warned, unknown) = tokio::try_join!(
         with_health(session, Health::Bad, tenant::State::Unspecified, NAMED_MAX + 1),
         with_health(session, Health::Warning, tenant::State::Active, NAMED_MAX + 1),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_operation_is_a_failure_with_its_next_commands() {
+    fn a_stuck_operation_is_a_failure_that_names_the_commands_to_run() {
         let found = of_stuck(&v1::Operation {
             id: "op_7".to_owned(),
             kind: operation::Kind::Offboard.into(),

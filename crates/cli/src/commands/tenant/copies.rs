@@ -103,7 +103,7 @@ impl TenantCopy {
             (None, _) if self.live => "never; it has gone live".to_owned(),
             (None, _) => "never".to_owned(),
             (Some(at), false) => to_the_second(at),
-            (Some(at), true) => format!("{}, but not under its legal hold", to_the_second(at)),
+            (Some(at), true) => format!("{}, or later if its legal hold still applies", to_the_second(at)),
         }
     }
 }

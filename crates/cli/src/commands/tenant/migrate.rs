@@ -220,7 +220,7 @@ impl Show for Plan {
             vec![file.name.clone(), file.direction.to_owned(), file.path.clone(), file.drops.join(", ")]
         };
         table([col("VERSION"), col("DIRECTION"), col("FILE"), wrap("DROPS")], self.files.iter().map(row))
-            .or("no version's file would run")
+            .or("no versioned migration would run")
     }
 }
 

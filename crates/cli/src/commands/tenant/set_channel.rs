@@ -54,7 +54,8 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
     let migrate = format!("`reeve tenant migrate {tenant}`");
     match wait::answer(session, response.operation, &args.wait, ExpectedOutcome::Done).await {
         Err(failure) if failure.exit == Exit::RolledBack => {
-            let what = format!("{tenant} is in {channel}, but its database was not brought in line with it");
+            let what =
+                format!("{tenant} is in {channel}, but its database was not updated to match that channel");
             Err(Failure { what, ..failure }.fix(format!("remove the cause, then run {migrate}")))
         }
         Ok(()) if schema.version < schema.wanted_version => {

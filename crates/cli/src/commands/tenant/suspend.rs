@@ -49,7 +49,8 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     let group = suspended.as_ref().and_then(|tenant| tenant.placement.as_ref());
     if let Some(why) = pending_because(group.map_or("", |placement| &placement.group), session).await {
         session.complain(&format!(
-            "warning: the tenant no longer resolves, but PostgreSQL accepts its logins until the agent can close it: {why}"
+            "warning: the tenant no longer resolves, but PostgreSQL accepts its logins until the agent \
+             can block them: {why}"
         ));
     }
     super::print(suspended, would, args.trial, session)

@@ -124,7 +124,7 @@ impl Show for LoadHistory {
 
     fn page(&self) -> Page {
         let mut notes = vec![format!(
-            "Each bar is the peak of half an hour, and {GAP} has no samples. Times are in UTC."
+            "Each bar is the peak of half an hour, and {GAP} means no samples. Times are in UTC."
         )];
         let unchecked = self.members_not_checked.iter();
         notes.extend(unchecked.map(|one| format!("not checked: the load on {}; {}", one.member, one.reason)));

@@ -77,7 +77,7 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
     let store = app.fleet.backup_dir("vn");
     for file in files_below(&store)? {
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
-        // Audit records name tables, and hold no values.
+        // Audit records may contain table names, but never values.
         let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
         // Look for the patient's name as UTF-8 and as a Unicode escape. The patterns must be this long: one of only
         // four bytes would match one in 500 encrypted parts by chance.

@@ -60,7 +60,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
 
     let stores = [fleet.backup_dir("vn"), fleet.backup_dir("eu"), copy.into()];
     let folders = stores.each_ref().map(|store| store.join("tenants").join(id));
-    until("the copy", TIMEOUT, async || {
+    until("a backup to reach the copy store", TIMEOUT, async || {
         let files = files_below(&folders[2])?;
         Ok(files.iter().any(|file| file.ends_with("manifest")).then_some(()))
     })
@@ -73,7 +73,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     );
     ensure!(
         fleet.postgres(GROUP)?.ask("postgres", &left).await? == "2|0",
-        "the copies of a restore and a move"
+        "the restore and the move must each have left a database behind"
     );
 
     app.expect("tenant hold hue", 0, &[])?;
@@ -129,7 +129,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     let (first, recovery) = (app.file("first.key"), app.file("recovery.key"));
     fs::copy(app.fleet.dir().join("root.key"), &first)?;
     for store in saved {
-        ensure!(opens(store, "hue", &first)?, "deleting the key does not reach {store}");
+        ensure!(opens(store, "hue", &first)?, "the first root key must still open the saved store {store}");
     }
     expect_keys("remains", "rotate and retire")?;
     let keys = app.admin.json("key ls", 0)?;
@@ -154,7 +154,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     app.expect(&format!("key recovery --root-key {recovery} --out {chained} --replace"), 0, &[])?;
     app.expect(&format!("key check {chained}"), 0, &["it also holds recovery/"])?;
     for store in saved {
-        ensure!(opens(store, "hue", &chained)?, "{chained} holds the older keys");
+        ensure!(opens(store, "hue", &chained)?, "{chained} must still hold the older keys");
     }
     expect_keys("not checked", "if it holds older keys")?;
     app.expect(
@@ -168,7 +168,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     for key in [provider, ring, alone] {
         ensure!(opens(&live, "vinh", &key)?, "{key} must still open the neighbour's backup");
         for store in saved {
-            ensure!(!opens(store, "hue", &key)?, "{key} opens {store}");
+            ensure!(!opens(store, "hue", &key)?, "{key} must not open the erased tenant's backup in {store}");
         }
     }
     Ok(())

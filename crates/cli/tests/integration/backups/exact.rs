@@ -117,7 +117,7 @@ async fn awkward_schemas_come_back_the_same_or_their_differences_are_named() -> 
     let exact = Channel::new(&fleet, "exact", &[("1_init.sql", &schema)]).await?;
     exact.expect("backup policy --every off --drill-every off", 0, &[])?;
     fleet.add_backup_stores(0).await?;
-    comes_back_the_same(&exact).await.context("the same")?;
+    comes_back_the_same(&exact).await.context("exact restore")?;
     let broken = Channel::new(&fleet, "broken", &[("1_init.sql", BROKEN)]).await?;
     differences_are_named(&broken).await.context("differences")?;
     drop((exact, broken));

@@ -28,7 +28,7 @@ const RUN_AS_OWNER: &str = "CREATE FUNCTION public.run(statement text) RETURNS v
     AS $$ BEGIN EXECUTE statement; END $$";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_is_imported_as_it_is_and_stays_so() -> Result<()> {
+async fn an_imported_database_is_unchanged_by_moves_and_restores() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let builder = failpoints.enable(small_fleet().regions(["vn", "eu"]));
     let fleet = builder.start().await?;

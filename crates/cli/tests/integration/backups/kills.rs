@@ -54,7 +54,7 @@ async fn back_up_and_restore(
     let backups = app.list("hue").await?.backups;
     ensure!(backups.len() == count + 1, "{backups:?}");
     let objects = app.objects(&backups[0])?;
-    ensure!(objects.len() == 2, "an attempt left objects: {objects:?}");
+    ensure!(objects.len() == 2, "the killed attempt left extra objects in the store: {objects:?}");
 
     app.admit("hue", 1).await?;
     let after = app.digest("hue").await?;

@@ -224,7 +224,7 @@ impl Clinic<'_> {
         let tokens = "SELECT min(token::text) FROM patient";
         ensure!(
             self.app.sql("drafted", tokens).await? != self.app.sql("test", tokens).await?,
-            "the key is not random"
+            "a copy without --mask-key-file must get a random key"
         );
         self.app.expect_sql("drafted", "SELECT migration_name FROM _prisma_migrations", "init").await
     }
@@ -280,7 +280,10 @@ async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
     let found = String::from_utf8(found)?;
     let is_in =
         |path: &str, folder: &str| std::path::Path::new(path).starts_with(source.data_dir().join(folder));
-    ensure!(found.lines().any(|path| is_in(path, "pg_wal")), "the search misses even the source's WAL");
+    ensure!(
+        found.lines().any(|path| is_in(path, "pg_wal")),
+        "the search must find the planted values in the source's WAL"
+    );
     let leaks: Vec<&str> =
         found.lines().filter(|path| !is_in(path, "pg_wal") && !is_in(path, "base")).collect();
     ensure!(leaks.is_empty(), "{leaks:?}");

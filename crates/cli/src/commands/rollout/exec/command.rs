@@ -64,7 +64,7 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
     }
     let failure =
         Failure::usage("the command cannot be run", format!("there is no program {}", program.display()));
-    Err(failure.fix("give the program and each argument as a word of its own, or use: -- sh -c '...'"))
+    Err(failure.fix("give the program and each argument as separate words, or use: -- sh -c '...'"))
 }
 
 /// Runs the command. Returns `None`, and kills the command, if the tunnel ends first.

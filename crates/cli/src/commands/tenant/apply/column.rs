@@ -26,7 +26,7 @@ pub(super) enum Column {
     Ignored,
 }
 
-/// Each column's name, then the other spellings that flags and JSON output suggest.
+/// Each column's name, followed by aliases: the names that the same value has in flags and in JSON output.
 const NAMES: [(&[&str], Column); 15] = [
     (&["slug", "tenant"], Column::Slug),
     (&["name", "display_name"], Column::Name),

@@ -104,7 +104,8 @@ async fn step(
     existing: Option<&v1::Tenant>,
     moving: &BTreeSet<Claim>,
 ) -> Result<Step, Failure> {
-    // Validate without the moving claims. The registry would refuse them, because their tenants still have them.
+    // Validate without the claims that move between tenants. Their current holders still have them, so the registry
+    // would refuse them.
     let mut trial = entry.clone();
     trial.claims.retain(|claim| !moving.contains(claim));
     let (action, details, hands_over) = match existing {
@@ -249,7 +250,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
     }
 }
 
-/// Checks that the regions have capacity for all new tenants together. The registry has checked each one only alone.
+/// Checks that the regions have capacity for all new tenants together. The registry has only checked them one by one.
 async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Problems) -> Result<(), Failure> {
     let groups = group::all(session, "").await?.groups;
     let mut wanted: BTreeMap<(&str, bool), u32> = BTreeMap::new();

@@ -62,7 +62,8 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
     let mut number = 0;
     // Reading from memory with flexible lengths cannot fail; if it did, END would be missing.
     let records = reader.into_byte_records().map_while(Result::ok).map(move |record| {
-        // Count blank lines for the row number. The `csv` crate skips them, but a record's position points before them.
+        // Blank lines count toward the row number. The `csv` crate skips them, but reports a record's position as the
+        // start of the blank lines before it.
         let start = record.position().map_or(0, |position| position.byte() as usize);
         let blank = text.as_bytes().iter().skip(start).take_while(|byte| **byte == b'\n');
         number += blank.count() as u64 + 1;

@@ -146,7 +146,7 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         copies.retain(|copy| args.with_copies && !copy.masked && !copy.gone_live);
         for copy in &copies {
             check_copy(session, copy).await.map_err(|failure| {
-                failure.doing(format!("nothing was erased, because copy {} cannot be", copy.slug))
+                failure.doing(format!("nothing was erased, because copy {} cannot be erased", copy.slug))
             })?;
         }
         let also = match copies.is_empty() {

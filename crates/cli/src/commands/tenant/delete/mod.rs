@@ -58,13 +58,13 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
             format!(
                 "this gives up {slug} ({id}), whose group {group} is lost; its database is not dropped from that group's hosts"
             ),
-            "without its lost group",
+            "without waiting for its lost group",
         ),
         Some(store) if takes_backup && args.no_drill => (
             format!(
                 "this deletes {slug} ({id}) after a final backup to store {store}, without checking that it restores"
             ),
-            "after a final backup that is only read back",
+            "after a final backup that is verified but not test-restored",
         ),
         Some(store) if takes_backup => (
             format!(
@@ -108,8 +108,8 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let ended = args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
     ended.await.map_err(|failure| match failure.exit {
         Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
-            "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only the load failed, \
-             or with --no-backup",
+            "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only \
+             the drill failed, or with --no-backup",
         ),
         Exit::RolledBack if takes_backup => {
             failure.fix("the tenant is unchanged; correct that and try again, or delete it with --no-backup")

@@ -80,8 +80,8 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
 }
 
 impl Import {
-    /// Fetches the channel.
-    /// It is empty if the caller may not read it; only the agent then checks the migration history.
+    /// Fetches the channel. Returns an empty one if the caller may not read it. In that case, only the agent checks the
+    /// migration history.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
         let channel = crate::commands::schema::get(session, &self.create.channel).await;
         channel.unwrap_or_default()
@@ -113,7 +113,11 @@ impl Import {
         }
         if let Some(options) = channel.options.as_ref().filter(|options| !options.roles.is_empty()) {
             for role in dump.unmapped_roles(&RoleMap::new(&options.roles)) {
-                session.complain(&format!("warning: grants to {} are left out; if the application is its member, map it with `reeve schema push --role`", role.escape_debug()));
+                session.complain(&format!(
+                    "warning: grants to {} are left out; if the application is a \
+                    member of that role, map the role with `reeve schema push --role`",
+                    role.escape_debug()
+                ));
             }
         }
         if dump.has_large_objects() {
@@ -256,8 +260,8 @@ async fn send(
     Ok(())
 }
 
-/// Starts `work` at once on a plain thread.
-/// A Tokio blocking task that waits for input would keep the program from exiting.
+/// Starts `work` at once on a plain thread, because a Tokio blocking task that waits for input would keep the program
+/// from exiting.
 fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> impl Future<Output = Result<T, Failure>> {
@@ -287,7 +291,7 @@ fn cannot_read(error: io::Error) -> Failure {
     let what = "the dump cannot be read";
     match error.kind() {
         io::ErrorKind::UnexpectedEof => {
-            Failure::usage(what, "it is incomplete").fix("make it or copy it again")
+            Failure::usage(what, "it is incomplete").fix("dump the database again, or copy the file again")
         }
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => Failure::usage(what, error.to_string()),
         _ => Failure::error(what, error.to_string()),

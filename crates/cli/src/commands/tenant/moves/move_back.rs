@@ -87,7 +87,7 @@ async fn compare(session: &Session, slug: &str, request: v1::MoveTenantBackReque
     let response = response.map_err(refused(format!("{slug} cannot be moved back")))?.into_inner();
     let mut loss = Loss::of(slug, &response);
     let id = wait::started(response.operation)?.id;
-    session.say(&format!("comparing {slug} with what it left on {} (reeve op watch {id})", loss.to));
+    session.say(&format!("comparing {slug} with its former database on {} (reeve op watch {id})", loss.to));
     let ended = wait::quietly(session, &id).await?;
     wait::verdict(&ended, ExpectedOutcome::Done)?;
     loss.comparison = ended.steps.into_iter().flat_map(|step| step.proof).collect();

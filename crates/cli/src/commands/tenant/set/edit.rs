@@ -44,7 +44,7 @@ impl Edit {
         self
     }
 
-    /// The name, claims, labels and settings that are set, and the claims that are removed, in words.
+    /// Describes the changes: a new name, added and removed claims, and new or changed labels and settings.
     pub fn changes(&self) -> Vec<String> {
         let (before, wanted) = (&self.before, &self.wanted);
         let mut changes = Vec::new();

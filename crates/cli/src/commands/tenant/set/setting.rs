@@ -16,7 +16,7 @@ pub fn exact(setting: Setting) -> Result<Setting, String> {
     const EXACT_MAX: u64 = 1 << 53;
     match setting {
         Setting::Int(number) if number.unsigned_abs() > EXACT_MAX => Err(format!(
-            "{number} is not from -{EXACT_MAX} to {EXACT_MAX}; put double quotes around it to make it text"
+            "{number} is not between -{EXACT_MAX} and {EXACT_MAX}; put double quotes around it to make it text"
         )),
         setting => Ok(setting),
     }
@@ -54,7 +54,7 @@ pub fn lines(settings: &BTreeMap<String, serde_json::Value>) -> String {
     lines.join("\n")
 }
 
-/// As JSON, whose notation shows the type.
+/// Converts a setting to JSON, whose notation shows the value's type.
 pub fn json(setting: &Setting) -> serde_json::Value {
     match setting {
         Setting::Bool(value) => (*value).into(),

@@ -123,7 +123,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     let with_recovery_key = format!("keys.path={recovery}");
     run_on(late.config(), &["--set", &with_recovery_key, "renew-certificate"])?;
     late.start()?;
-    until("the node to say why it waits", TIMEOUT, async || {
+    until("the node to log why it is waiting", TIMEOUT, async || {
         let log = fs::read_to_string(late.log())?;
         Ok((log.contains("waiting for the key provider") && log.contains("Vault is sealed")).then_some(()))
     })
@@ -143,7 +143,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost() -> Result<()> {
+async fn the_recovery_key_restores_a_cluster_after_its_node_and_kms_are_lost() -> Result<()> {
     let Some(mut kms) = Kms::start()? else {
         return Ok(());
     };

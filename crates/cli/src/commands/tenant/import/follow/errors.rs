@@ -29,7 +29,8 @@ impl From<FollowError> for Failure {
             )),
             FollowError::SourceTooOld { .. } => unmet(message).fix("import it without --follow"),
             FollowError::StillRunning { application_name } => {
-                let why = format!("the source has its sessions, under the application name {application_name}");
+                let why = format!("that import still has sessions on the source, \
+                     under the application name {application_name}");
                 Failure::new(Exit::Conflict, message, why)
                     .fix("stop that command; if its machine has failed, its sessions end within three minutes")
             }
@@ -41,7 +42,7 @@ impl From<FollowError> for Failure {
             FollowError::RetainedWal(retained) => {
                 let what = format!(
                     "{}: the source kept {} of WAL for the import, which is more than --max-retained-wal; raise that if \
-                     its disk has the space, or import it when it takes fewer writes",
+                     its disk has the space, or import when the source takes fewer writes",
                     slot::GAP,
                     bytes(retained)
                 );

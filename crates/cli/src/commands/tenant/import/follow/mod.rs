@@ -73,8 +73,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         session,
     )?;
     if import.create.trial.dry_run {
-        // Disconnect first.
-        // The dry run reads the whole database, and these sessions would block a real import meanwhile.
+        // Disconnect first. The dry run reads the whole database, and meanwhile these sessions would block a real
+        // import.
         drop(closer);
         drop(foreign);
         let (dump, order) = import.read(&channel, None, session).await?;

@@ -24,7 +24,7 @@ pub(super) fn show<'a>(
     }
     let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
     let Some(Plan { closer, name, published, keyless, notes }) = needs.plan else {
-        let why = format!("not met: {unmet} of the needs above; nothing was changed");
+        let why = format!("it does not meet {unmet} of the requirements above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
             .fix("meet them, or import it without --follow"));
     };

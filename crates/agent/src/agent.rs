@@ -249,8 +249,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     }
 }
 
-/// Waits for a signal. After a major upgrade of the server,
-/// restarts the agent so that it picks matching client programs.
+/// Waits for a signal. After a major upgrade of the server, restarts the agent so that it picks matching client
+/// programs.
 async fn serve_external(external: &External) -> anyhow::Result<()> {
     let is_upgraded = tokio::select! {
         stopped = wait_for_stop() => stopped.map(|()| false)?,
@@ -260,9 +260,9 @@ async fn serve_external(external: &External) -> anyhow::Result<()> {
     if !is_upgraded {
         return Ok(());
     }
-    info!("the server has another major version; the agent starts again");
+    info!("the server's major version has changed; restarting the agent");
     let mut again = std::process::Command::new(std::env::current_exe()?);
-    Err(again.args(std::env::args_os().skip(1)).exec()).context("the agent cannot start again")
+    Err(again.args(std::env::args_os().skip(1)).exec()).context("cannot restart the agent")
 }
 
 /// Removes the temporary files that a crash left.

@@ -1,4 +1,4 @@
-//! Starts the tasks that turn PostgreSQL's log into audit records, and that check what the log cannot show.
+//! Starts the tasks that turn PostgreSQL's log into audit records, and the task that checks its logging settings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A tenant's two logins, and fetching their passwords from the registry.
+//! Fetches the passwords of a tenant's two logins from the registry.
 
 use reeve_client::grpc::Api;
 use reeve_database::tenant::Slot;

@@ -32,7 +32,7 @@ pub struct Arguments {
     options: Vec<OsString>,
 }
 
-/// Replaces this process with psql, so it returns only an error.
+/// Replaces this process with psql. It returns only on an error.
 pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
     if config.external().is_some() {
         bail!(

@@ -112,7 +112,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
         reaper,
         failed_repairs: FailedRepairs::default(),
     }));
-    // Dropping it with this future stops a repair that is under way.
+    // When this future is dropped, the set is dropped too, which cancels any repair in progress.
     let mut work = JoinSet::new();
     loop {
         ticks.tick().await;

@@ -1,7 +1,7 @@
 //! The gRPC stream to a registry node: receives step orders, sends reports and heartbeats.
 //!
-//! The agent switches to another node if its node stops answering, or has had no leader for long. No order or report is
-//! lost by that: the next node sends the order again, and the journal has its result.
+//! The agent switches to another node if its node stops answering, or has been without a leader for too long. A switch
+//! loses no order or report: the next node sends the order again, and the journal has its result.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -92,7 +92,7 @@ fn key_of(key: &StepKey) -> StepId {
 }
 
 impl Link {
-    /// Opens no connection yet.
+    /// Creates the link without connecting.
     pub fn new(
         api: Api,
         executor: Arc<StepExecutor>,
@@ -423,7 +423,7 @@ impl Link {
         (facts, health.connections)
     }
 
-    /// The CA, which can be large, is sent once in a session, and again when it changes.
+    /// The external server's facts. They include the CA, which can be large, only once per session and when it changes.
     fn external_facts(&self) -> Option<ExternalServer> {
         let mut facts = self.executor.hosting.external()?.facts();
         let mut sent = self.sent_ca.lock();

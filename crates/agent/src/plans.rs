@@ -13,8 +13,8 @@ impl Config {
     pub fn isolation_plan(&self) -> IsolationPlan {
         let isolation = self.isolation.clone();
         IsolationPlan {
-            // Run rounds a little more often than configured. A fault that appears just after one round is then found,
-            // including the next round's own duration, within `every_s`.
+            // Run rounds a little more often than configured, to leave time for the round itself. A fault that appears
+            // just after one round is then still found within `every_s`.
             every: Duration::from_secs(isolation.every_s) * 5 / 6,
             databases: isolation.databases_per_round,
             probes: isolation.probes_per_round,

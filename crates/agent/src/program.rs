@@ -129,7 +129,7 @@ fn start() -> anyhow::Result<()> {
     }
     if let Some(AgentCommand::StopPostgres) = cli.verb {
         if is_external {
-            println!("PostgreSQL is the provider's; it was not stopped");
+            println!("PostgreSQL is run by the provider; it was not stopped");
             return Ok(());
         }
         let stopped = orphan::stop_orphan(&layered.config.postgres.data_dir);

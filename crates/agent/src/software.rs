@@ -50,7 +50,7 @@ impl SoftwareReport {
         reading.software.clone()
     }
 
-    /// Takes a reading. Call it once before [`SoftwareReport::current`]. A failure keeps the last one.
+    /// Takes a reading. Call it once before [`SoftwareReport::current`]. On a failure, the previous reading is kept.
     pub(crate) async fn refresh(&self, executor: &StepExecutor) {
         let read = tokio::time::timeout(TIMEOUT, read(&executor.hosting, &executor.allowed.extensions)).await;
         let mut reading = self.0.lock();

@@ -130,7 +130,7 @@ mod tests {
         let open = load(1_000);
         assert_eq!(open.begins(0, 5 * MS), Some(Duration::ZERO), "a late call keeps its scheduled start");
         assert_eq!(open.begins(250, MS), Some(250 * MS));
-        assert_eq!(open.begins(60_000, MS), None, "it is after the end of the run");
+        assert_eq!(open.begins(60_000, MS), None, "no call starts after the end of the run");
         let closed = load(0);
         assert_eq!(closed.begins(250, MS), Some(MS));
         assert_eq!(closed.begins(0, Duration::from_secs(60)), None);

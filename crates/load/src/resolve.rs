@@ -34,7 +34,7 @@ impl Level {
         }
     }
 
-    /// Bounded is sent as no level, so that the registry's default applies, as it does for real clients.
+    /// For `Bounded`, no level is sent, so that the registry's default applies, as it does for real clients.
     fn wire(self) -> Option<v1::ReadLevel> {
         let level = match self {
             Level::Bounded => return None,

@@ -40,7 +40,7 @@ pub fn report(search: impl FnOnce() -> ScanResult) {
     let lines = format!("searched {} {}\n{}", search.files, search.bytes, search.found);
     let report = OpenOptions::new().create(true).append(true).open(report);
     if let Err(error) = report.and_then(|mut report| report.write_all(lines.as_bytes())) {
-        eprintln!("the report of secrets cannot be written ({error}): {lines}");
+        eprintln!("cannot write the leak report ({error}): {lines}");
     }
 }
 

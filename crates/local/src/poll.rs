@@ -52,7 +52,7 @@ async fn poll<T>(
     }
 }
 
-/// The pause between checks. It keeps checking to about a tenth of the time, but is at most a fifth of the wait so far.
+/// The pause between checks. It aims to spend a tenth of the time on checks, but is at most a fifth of the wait so far.
 fn pause(check_took: Duration, waited: Duration) -> Duration {
     (check_took * 9).min(waited / 5).max(PAUSE_MIN)
 }

@@ -66,7 +66,7 @@ impl PortPlan {
         let all = nodes + spares;
         ensure!(
             nodes > 0 && all <= NODES_MAX,
-            "{nodes} nodes and {spares} to be added: between 1 and {NODES_MAX} are possible"
+            "a fleet needs 1 to {NODES_MAX} nodes, including spares; got {nodes} nodes and {spares} spares"
         );
         let per_node = usize::try_from(5 + all - 1)?;
         let per_agent = usize::try_from(3 + nodes)?;
@@ -239,7 +239,7 @@ impl PortPlan {
 
     /// Waits until all ports are free. A fleet that has just stopped may hold them for a moment.
     pub(crate) async fn wait_ports(&self) -> Result<()> {
-        until("the ports this fleet was created with", PORTS_TIMEOUT, async || {
+        until("this fleet's ports to be free", PORTS_TIMEOUT, async || {
             let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
             taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))
         })
@@ -274,9 +274,10 @@ impl PortPlan {
 
     /// Turns the next spare into a node, and opens its proxies to and from the other nodes.
     pub(crate) async fn take_spare(&mut self, hops: &mut FaultProxies) -> Result<NodePorts> {
-        let node = self.spares.pop_front().context(
-            "no further node was planned for; ask for more with Builder::spares before the fleet is made",
-        )?;
+        let node = self
+            .spares
+            .pop_front()
+            .context("no spare node is left; reserve more with Builder::spares when you create the fleet")?;
         self.nodes.push(node.clone());
         let towards = self.nodes.iter().filter(|other| other.id != node.id);
         let links = towards.filter_map(|other| link(other, &node));

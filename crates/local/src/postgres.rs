@@ -47,7 +47,7 @@ impl Postgres {
         self.port
     }
 
-    /// The port that resolutions contain, which is that of its proxy.
+    /// The port that the registry returns to clients, which is the port of the instance's proxy.
     pub fn advertised_port(&self) -> u16 {
         self.advertised_port
     }

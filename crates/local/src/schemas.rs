@@ -1,4 +1,4 @@
-//! The example schemas: built into the program, and in the checkout for tests.
+//! Provides the example schemas, either from the copy built into the program or, for tests, from the source tree.
 
 use std::path::{Path, PathBuf};
 
@@ -35,8 +35,8 @@ const EXAMPLE_FILES: &[(&str, &str)] = embed![
     "ehr/versions.toml",
 ];
 
-/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns channels and
-/// folders.
+/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns each channel's
+/// name and folder.
 pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     let dir = fleet_dir.join("builtin-schemas");
     if dir.exists() {

@@ -90,7 +90,7 @@ async fn watch(
     Ok(None)
 }
 
-/// Waits until a new tenant resolves. The node that answers may apply its creation a moment later.
+/// Waits until a new tenant resolves. The node that answers may not have applied the tenant's creation yet.
 pub async fn wait_resolved(service: &Fleet, domain: &str) -> Result<Arc<Resolution>> {
     let selector = Selector::domain(domain)?;
     until(&format!("{domain} to resolve"), RESOLVE_TIMEOUT, async || {

@@ -16,7 +16,7 @@ pub enum Error {
     UnfitUser(String),
     #[error("pgbackrest cannot be run: {0}")]
     NoPgbackrest(io::Error),
-    #[error("the archive is of PostgreSQL {0}, which was not found")]
+    #[error("the archive needs PostgreSQL {0}, which was not found")]
     NoPostgres(String),
     #[error("the archive cannot be decrypted, or its backup.info is damaged")]
     Unreadable,

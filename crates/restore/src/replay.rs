@@ -16,7 +16,7 @@ use crate::checks;
 use crate::error::{Error, failed, summary};
 use crate::target::Target;
 
-/// The role with which a restored server is read.
+/// The role that is used to query a restored server.
 pub const SUPERUSER: &str = "ctl_agent";
 const POLL: Duration = Duration::from_millis(100);
 

@@ -30,8 +30,8 @@ struct VaultRead {
     pause: Duration,
 }
 
-/// The password as its source has it now. Call it as often as needed: while Vault's answer stays the same, the pause
-/// between requests to Vault grows from 1 s to 30 s.
+/// Reads the current password from its source. Call it as often as needed: while Vault's answer stays the same, the
+/// pause between requests to Vault grows from 1 s to 30 s.
 pub async fn password(settings: &ExternalSettings) -> Result<Zeroizing<String>, Error> {
     let (source, answer) = match (&settings.password_file, &settings.password_env) {
         (Some(path), _) => (format!("the file {}", path.display()), from_file(path)),

@@ -29,7 +29,9 @@ pub async fn check(config: &Config) -> Result<String, Error> {
     if let Some((host, port)) = settings.reader() {
         lines.push(match try_reader(&Login { host, port, ..writer }).await {
             Ok(()) => format!("the reader endpoint {} accepts the account", address(host, port)),
-            Err(error) => format!("warning: clients get no reader endpoint until it works: {error}"),
+            Err(error) => {
+                format!("warning: clients get no reader endpoint until it accepts the account: {error}")
+            }
         });
     }
     let names: BTreeSet<String> = capabilities(&server).into_iter().collect();
@@ -54,7 +56,9 @@ async fn require_writable(writer: &Login<'_>) -> Result<(), Error> {
             "is a standby. Give the writer endpoint, which follows the primary. A standby's address belongs in \
              external.reader_host (--reader)"
         }
-        _ => "is read-only, as providers make a server whose disk is full; see default_transaction_read_only",
+        _ => {
+            "is read-only. Providers do this to a server whose disk is full; see default_transaction_read_only"
+        }
     };
     let message = format!("{} {why}", address(writer.host, writer.port));
     Err(Error::retry("READ_ONLY", message))

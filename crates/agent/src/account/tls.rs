@@ -1,4 +1,4 @@
-//! Verifies a server's certificate as clients will, against the provider's CA alone, and explains a failure.
+//! Verifies a server's certificate against only the provider's CA, as clients will, and explains any failure.
 
 use std::io;
 use std::path::Path;
@@ -58,7 +58,7 @@ fn explain(error: &io::Error, host: &str) -> String {
     };
     match fault {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => format!(
-            "its certificate does not fit the host name {host} ({fault}). Use a name that is among the \
+            "its certificate does not match the host name {host} ({fault}). Use a name that is among the \
              certificate's subject alternative names, such as the endpoint in the provider's console"
         ),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {

@@ -1,17 +1,18 @@
 //! Decides when streams may send, up to where the WAL is safe from a failover, and whether a stream can continue.
 //!
-//! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
-//! `replication/streams.rs` in `reeve-host` keeps it true. Before a switchover it closes the server to tenants, waits
-//! until each slot's `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next
-//! primary creates them again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the
-//! slots, which a failover uses. So a stream's own loop does nothing special for a switchover. It only has to
+//! One invariant lets streams survive a change of primary: **a stream's slot exists only if it has missed no change.**
+//! `replication/streams.rs` in `reeve-host` maintains it. Before a switchover, that code closes the server to tenants,
+//! waits until each slot's `confirmed_flush_lsn` has passed the tenants' last commit, and records those slots in the
+//! WAL. The next primary recreates the slots before it admits tenants. On PostgreSQL 17 and later, standbys also keep
+//! copies of the slots for a failover. So a stream's own loop does nothing special for a switchover. It only has to
 //!
 //! - run inside [`Continuity::while_sending`], which keeps running while the server is closed for that wait,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
-//! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
+//! - confirm each position as soon as the sink has stored it, and confirm a keepalive's position when nothing is
+//!   waiting to be sent.
 //!
-//! An external server's provider does not follow this rule, and the agent does not know its standbys. So changes from
-//! an external server are sent at once; see `timeline`.
+//! An external server's provider does not maintain this invariant, and the agent does not know that server's standbys.
+//! So changes from an external server are sent at once; see `timeline`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

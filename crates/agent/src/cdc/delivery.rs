@@ -52,7 +52,7 @@ impl<'a> Delivery<'a> {
         self.last_stored
     }
 
-    /// Changes when the sink has stored all WAL before a new LSN.
+    /// The LSN up to which the sink has stored all changes.
     pub(super) fn watch_position(&self) -> watch::Receiver<u64> {
         self.position.subscribe()
     }

@@ -9,8 +9,9 @@
 //! ```
 //! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. Each generation of a
 //! stream has a slot. All streams of a tenant share two publications and four event triggers; see `objects`.
-//! On an external server they poll the catalogs instead (`polling`), and `timeline` notices the provider's failover.
-//! After a schema change or an edit, `outdated` and `resend` send single tables again while the others go on.
+//! On an external server, streams poll the catalogs instead of using event triggers (`polling`), and `timeline` detects
+//! the provider's failovers. After a schema change or an edit, `outdated` and `resend` send the affected tables again,
+//! while the other tables keep streaming.
 
 pub mod continuity;
 mod delivery;

@@ -27,7 +27,7 @@ pub(super) struct Achieved {
     pub report: StreamReport,
     /// The time of the oldest change that the sink has not stored, in microseconds since 1970.
     pub waiting_since: Option<i64>,
-    /// The tables that were asked for and are left out, with the reasons.
+    /// The requested tables that are not streamed, with the reasons.
     pub not_streamed: Option<String>,
     /// Why the last attempt to send tables again has failed.
     pub resend_error: Option<Error>,
@@ -35,7 +35,7 @@ pub(super) struct Achieved {
     pub announced_edit: u64,
     /// When the task started, or last delivered a batch or a position.
     pub delivered: Option<Instant>,
-    /// The sink with new secrets, until the task takes it.
+    /// A replacement sink with new secrets, kept here until the task takes it.
     pub new_sink: Option<Sink>,
     /// What the task waits for, by the time at which each wait began.
     waits: BTreeMap<Instant, String>,
@@ -97,7 +97,7 @@ impl Progress {
 }
 
 impl Achieved {
-    /// Whether a resend has failed permanently. The other tables continue, but this one needs an operator.
+    /// Whether a table's resend has failed permanently. The other tables continue, but that table needs an operator.
     pub(super) fn is_resend_stuck(&self) -> bool {
         self.resend_error.as_ref().is_some_and(Error::is_permanent)
     }

@@ -30,7 +30,7 @@ const RETRY_LONGEST: Duration = Duration::from_secs(60);
 pub(super) struct Resender<'a> {
     stream: &'a Stream,
     running: Option<Running<'a>>,
-    /// When the next one starts.
+    /// When the next resend starts.
     due: Option<Instant>,
     backoff: Backoff,
 }

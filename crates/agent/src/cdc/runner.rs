@@ -57,7 +57,7 @@ pub(super) struct Rules {
 struct Running {
     /// The latest order, without its rules.
     order: StreamOrder,
-    /// `None`: the registry has yet to send them.
+    /// `None`: the registry has not sent the stream's rules yet.
     rules: Option<Arc<Rules>>,
     progress: Progress,
     task: JoinSet<()>,
@@ -125,11 +125,11 @@ impl Runner {
         if self.swept.is_none_or(|at| at.elapsed() >= SWEEP_EVERY) {
             self.poll_for_idle_streams();
             if let Err(error) = self.limit_wal().await {
-                warn!(%error, "cannot drop a slot that holds too much WAL yet");
+                warn!(%error, "cannot yet drop a slot that holds too much WAL");
             }
             match self.sweep(wanted).await {
                 Ok(()) => self.swept = Some(Instant::now()),
-                Err(error) => warn!(%error, "cannot remove a former stream's slot or publications yet"),
+                Err(error) => warn!(%error, "cannot yet remove a former stream's slot or publications"),
             }
         }
     }

@@ -150,7 +150,7 @@ async fn begin<'a>(
     Ok((exporter, session, reader))
 }
 
-/// Appends to `what` the sessions that block the session `pid`, or the creation of `slot`.
+/// Returns `what`, followed by the sessions that block either the session `pid` or the creation of `slot`.
 async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> String {
     let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
     let sessions: Vec<String> = query.fetch_all(server).await.unwrap_or_default();

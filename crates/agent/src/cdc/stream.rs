@@ -46,7 +46,7 @@ const TYPES: &str = "SELECT oid::bigint, format_type(CASE typtype WHEN 'd' THEN 
 const MARK_WAL: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::bigint \
     FROM set_config('synchronous_commit', 'local', true)";
 
-/// What does not change while a stream's task runs.
+/// The parts of a stream that stay the same while its task runs.
 pub(super) struct Stream {
     pub context: Arc<Context>,
     pub order: StreamOrder,
@@ -301,7 +301,8 @@ impl Stream {
         }))
     }
 
-    /// Fills a batch while the sink is busy, and stops reading when it is full. PostgreSQL then waits.
+    /// Decodes changes into a batch while the sink is busy. Once the batch is full, it stops reading, which makes
+    /// PostgreSQL wait.
     async fn decode(
         &self,
         connection: &mut Connection,

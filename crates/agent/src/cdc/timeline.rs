@@ -38,7 +38,7 @@ struct Found {
     /// The LSN up to which the server shares the WAL that the stream read. `None`: its history is unrelated.
     common_until: Option<u64>,
     confirmed: u64,
-    /// The slot is a standby's copy on a version too old to invalidate a damaged one.
+    /// The slot was copied to a standby, and this PostgreSQL version is too old to invalidate a damaged copy.
     may_be_damaged: bool,
 }
 
@@ -63,7 +63,7 @@ impl Timelines {
         Ok(self.record(start, sent).await?)
     }
 
-    /// Returns the position from which the stream continues. `position` is the registry's, or a later one.
+    /// Returns the position from which the stream continues. `position` is the one saved in the registry, or later.
     pub(super) async fn resume(&self, start: Start<'_>, position: u64, confirmed: u64) -> Result<u64, Stop> {
         let (system, timeline) = start.connection.identify().await?;
         let end = slots::flushed_lsn(start.server).await?;

@@ -21,7 +21,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
     let invalid = |why: String| Error::permanent("SCHEMA_FOLDER", why);
     let folder = Folder::read(path, &Options::default()).map_err(|error| invalid(error.to_string()))?;
     if let Some(other) = folder.manifest_channel.filter(|name| name != channel) {
-        return Err(invalid(format!("channel {channel}: versions.toml is of channel {other}")));
+        return Err(invalid(format!("channel {channel}: versions.toml belongs to channel {other}")));
     }
     Ok(Channel {
         layout: folder.layout,

@@ -35,7 +35,7 @@ struct Cached {
 }
 
 impl PushedChannels {
-    /// Fetches nothing yet.
+    /// Creates an empty cache. Channels are fetched on first use.
     pub fn new(api: Api) -> PushedChannels {
         PushedChannels { api, cache: Mutex::default(), newest: Mutex::default() }
     }

@@ -1,7 +1,7 @@
 //! Probes the isolation of a few tenants each round by attempting forbidden connections and statements.
 //!
-//! A refusal counts only between two successful logins. An inconclusive probe is not a pass: three in a row are a
-//! finding.
+//! A refusal counts as a pass only if the tenant's login succeeds both before and after it. An inconclusive probe is
+//! not a pass, and three in a row are a finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use reeve_host::round_robin::RoundRobin;
 const UNPROVED_MAX: u32 = 3;
 /// The error code of a probe whose forbidden action succeeded.
 const LEAK: &str = "LEAK";
-/// Tenants with an open finding that are probed again in each round, so that a repaired finding closes soon.
+/// How many tenants with an open finding are probed again in each round, so that a repaired finding closes soon.
 const RECHECKS_MAX: usize = 4;
 
 /// Chooses the tenants to probe, and counts their inconclusive probes.

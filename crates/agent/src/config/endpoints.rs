@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_comes_first_and_the_others_by_name() {
+    fn the_default_network_comes_first_and_the_others_are_sorted_by_name() {
         let mut postgres = with(&[("vpn", "10.8.0.7", 15432), ("a", "db.a.example", 5432)]);
         postgres.network = "zone".into();
         postgres.advertise_host = "::1".into();

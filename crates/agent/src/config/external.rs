@@ -1,4 +1,4 @@
-//! The settings of an external server, and the keys that belong to only one of the two modes.
+//! Defines the settings of an external server, and refuses keys that do not apply to the configured `postgres.mode`.
 
 use std::path::PathBuf;
 
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_the_other_mode_or_a_wrong_value_is_named() {
+    fn the_error_names_a_key_that_is_invalid_or_belongs_to_the_other_mode() {
         for (flag, key) in [
             // A key of the other mode is refused even with its default value.
             ("postgres.port=5432", "postgres.port"),

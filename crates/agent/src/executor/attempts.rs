@@ -42,7 +42,7 @@ impl AttemptPosition {
 }
 
 impl LatestAttempts {
-    /// Records an order. Returns false if the operation is already past it. A rollback never goes forwards again.
+    /// Records an order. Returns false if the operation is already past it, as for a forward step after a rollback.
     pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();

@@ -36,7 +36,7 @@ struct JournalEntry {
     result: Vec<u8>,
 }
 
-/// Operations kept; the oldest files go first.
+/// The maximum number of operations in the journal. The oldest files are deleted first.
 const OPERATIONS_MAX: usize = 2_000;
 
 impl Journal {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_cannot_name_a_file_elsewhere() {
+    fn an_operation_id_cannot_point_outside_the_journal() {
         let folder = tempfile::tempdir().unwrap();
         let journal = Journal::open(folder.path()).unwrap();
         assert!(journal.record(&report("../fence", 1, "x")).is_err());

@@ -179,8 +179,8 @@ impl StepExecutor {
         self
     }
 
-    /// Executes one order, or returns its journaled report. On an error, nothing may be reported. Every success that is
-    /// reported is in the journal.
+    /// Executes one order, or returns its journaled report. If this returns an error, the caller must send no report.
+    /// Every success that is reported is in the journal.
     pub async fn perform(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {
         let Some(key) = &order.key else {
             return Err(io::Error::other("the step has no key"));
@@ -209,7 +209,7 @@ impl StepExecutor {
         }
         let execution = async {
             let result = panics::contain(self.execute(kind, order, key)).await;
-            let why = "the agent panicked in this step; its log has the place";
+            let why = "the agent panicked in this step; its log shows where";
             result.unwrap_or_else(|| Err(StepFailure::retry("STEP_FAILED", why)))
         };
         let result = match kind.runs_on(&self.hosting) {
@@ -217,7 +217,7 @@ impl StepExecutor {
             RunsOn::Primary => self.hosting.while_primary(execution).await,
         };
         let result = result.unwrap_or_else(|| {
-            let why = "this member is not the primary; the step is repeated on the one that is";
+            let why = "this member is not the primary; the step will be repeated on the primary";
             Err(StepFailure::retry("NOT_PRIMARY", why))
         });
         let mut done = report(order, result);
@@ -329,7 +329,7 @@ impl StepExecutor {
         self.ordered.lock().clone()
     }
 
-    /// Forgets what steps have done, once another member may have changed it.
+    /// Forgets what steps have done here. Call it once another member may have changed the tenants.
     pub fn forget_orders(&self) {
         self.ordered.lock().clear();
         self.proved.lock().clear();
@@ -408,7 +408,7 @@ impl StepExecutor {
     fn lock_for(&self, lock: Lock, key: &StepKey, tenant: &TenantId) -> Arc<TenantLock> {
         match lock {
             Lock::Tenant => self.tenants.lock().entry(tenant.clone()).or_default().clone(),
-            // The isolation check skips the shadow database while this is held.
+            // The isolation check skips the shadow database while this lock is held.
             Lock::Shadow => self.tenants.lock().entry(self.hosting.server().shadow_id()).or_default().clone(),
             Lock::Operation => {
                 let mut operations = self.operations.lock();
@@ -424,7 +424,7 @@ impl StepExecutor {
     /// Records what the isolation check needs to know about a successful step.
     fn note_reached(&self, goal: Goal, undo: bool, tenant: &TenantId) {
         match goal {
-            // Otherwise the tenant would count as missing here until the registry reports it as deleted.
+            // Without this entry, the tenant would count as missing here until the registry reports it as deleted.
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // After a move, or a failed one, the tenant is on another group.
             Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),

@@ -1,5 +1,5 @@
-//! Decides whether this agent acts, which means that it changes the external server, and is not just a spare.
-//! It acts while the registry names it as the leader and it holds the group's lock on the server.
+//! Decides whether this agent acts. The acting agent changes the external server, and the others are spares. An agent
+//! acts while the registry names it as the leader and it holds the group's lock on the server.
 //!
 //! The lock is kept while the registry is unreachable. Once lost, it is retaken only after a new answer from the
 //! registry, because another agent may have been named meanwhile.
@@ -52,7 +52,8 @@ pub(super) async fn run(external: External) {
     }
 }
 
-/// Returns the epoch of a new answer that names this agent, once the server can be used.
+/// Waits until the server is usable and a new answer from the registry names this agent as the leader. Returns that
+/// answer's epoch.
 async fn wait_until_named(external: &External) -> u64 {
     let (shared, since) = (&external.0, Instant::now());
     let mut answers = shared.answer.subscribe();
@@ -105,7 +106,7 @@ async fn hold(lock: &Lock) -> String {
 async fn until_unfit(external: &External, starts: u32) -> String {
     loop {
         if external.0.answer.borrow().topology.leader != external.0.name {
-            return "the registry no longer names it".to_owned();
+            return "the registry no longer names it as the leader".to_owned();
         }
         if let Some(why) = external.problem() {
             return why;

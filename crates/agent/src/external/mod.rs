@@ -44,7 +44,7 @@ use crate::config::{AdvertisedEndpoint, ExternalSettings};
 
 /// The code with which a login as a tenant fails if the password is right and the tenant is blocked.
 pub const BLOCKED: &str = "TENANT_BLOCKED";
-/// A read-only server, a wrong password, and a login that the server's rules refuse.
+/// The SQLSTATEs for a read-only server, a wrong password, and a login that `pg_hba.conf` refuses.
 const OUTAGE_CODES: [&str; 3] = ["25006", "28P01", "28000"];
 
 /// A handle to an external server and its tasks. Cheap to clone.
@@ -155,7 +155,7 @@ impl External {
         ServerHealth { check, ..self.0.observation.borrow().health.clone() }
     }
 
-    /// What the registry is sent about the server.
+    /// The description of the server that is sent to the registry.
     pub fn facts(&self) -> v1::ExternalServer {
         let seen = self.0.observation.borrow().clone();
         let reader = self.0.settings.reader().filter(|_| self.reader().is_usable());

@@ -278,7 +278,9 @@ impl Refusal {
                         self.logins.reset();
                     }
                 }
-                Err(error) => self.why = format!("{}; it cannot be read again: {error}", refused(settings)),
+                Err(error) => {
+                    self.why = format!("{}; the password cannot be reread: {error}", refused(settings))
+                }
             }
         }
         let is_due = self.logins.is_due(Instant::now());
@@ -305,13 +307,16 @@ pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> 
 }
 
 pub(super) fn another_server() -> Error {
-    let why = "the server has none of this group's objects, although tenants are placed on it: the name leads to \
-               another server, or they were removed; check external.host";
+    let why = "the server has none of this group's objects, although tenants are placed on it: the host name points to \
+               another server, or the objects were removed; check external.host";
     Error::retry("ANOTHER_SERVER", why)
 }
 
 fn refused(settings: &ExternalSettings) -> String {
-    format!("the server refuses the password of {}; update it where the agent reads it", settings.user)
+    format!(
+        "the server refuses the password of {}; update it in the agent's password file, variable or Vault secret",
+        settings.user
+    )
 }
 
 fn no_answer() -> Error {

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a refused password.
 /// The replica may not have the new one yet, and failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
-/// A reader that has not replayed what the writer wrote this long ago gets no clients.
+/// A reader that lags behind the writer by more than this gets no clients.
 const LAG_MAX: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -207,7 +207,7 @@ async fn check_origin(server: &Server, writers_identifier: &str) -> Result<(), E
 
 async fn sweep(external: &External, server: &Server) -> Result<(), Error> {
     if !sqlx::query_scalar::<_, bool>("SELECT pg_is_in_recovery()").fetch_one(server).await? {
-        return Err(Error::retry("ANOTHER_SERVER", "it accepts writes, so it is no replica"));
+        return Err(Error::retry("ANOTHER_SERVER", "it accepts writes, so it is not a replica"));
     }
     if external.mode() == Mode::Primary {
         let (tenants, is_fenced) = external.admission().blocked();

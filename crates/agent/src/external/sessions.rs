@@ -23,7 +23,7 @@ const LOGIN_MAX: Duration = Duration::from_secs(5);
 const END_OF_LOGINS: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1)";
 /// Ends the sessions of service and personal logins. `$1`: the tenants. `$2`: if true, all tenants.
-/// `$3`: if true, also every session whose login would now be refused. This is for a replica, where no step ends those.
+/// `$3`: if true, also every session whose login would now be refused. Set it for a replica, where no step ends them.
 const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND r.oid IN {our_roles} \
     AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \

@@ -41,8 +41,8 @@ impl Waiting {
 }
 
 impl External {
-    /// Returns once the registry and the server have both answered, however long that takes. Meanwhile `why` has
-    /// the reason.
+    /// Returns once the registry and the server have both answered, however long that takes. Meanwhile it publishes the
+    /// reason for the wait on `why`.
     pub(crate) async fn start(
         config: &Config,
         settings: &ExternalSettings,

@@ -1,4 +1,4 @@
-//! Disables personal logins, and ends their sessions, also those that are still connecting.
+//! Disables personal logins and ends their sessions, including sessions that are still connecting.
 
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;

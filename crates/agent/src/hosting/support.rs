@@ -1,4 +1,4 @@
-//! Refuses, on an external server, the steps and features that need an agent that runs PostgreSQL itself.
+//! Refuses the steps and features that an external server cannot support, because the agent does not run that server.
 
 use reeve_database::Error;
 use reeve_database::server::capabilities::MISSING_CAPABILITY;
@@ -30,7 +30,7 @@ impl Hosting {
         let admits = matches!(goal, Goal::CreateRoles | Goal::OpenDoors | Goal::ChangeDoors);
         if admits && !tenant.allowlist.is_empty() && self.own().is_none() {
             let why = "an allowlist needs pg_hba.conf, which is the provider's on an external server; \
-                       use the provider's firewall, or place the tenant on an own group";
+                       use the provider's firewall, or place the tenant on a group that Reeve manages";
             return Err(Error::permanent(MISSING_CAPABILITY, why));
         }
         Ok(())
@@ -38,7 +38,6 @@ impl Hosting {
 }
 
 pub(crate) fn no_wal_archive() -> Error {
-    let why =
-        "point-in-time recovery of an external server is the provider's: Reeve has no WAL archive of it";
+    let why = "use the provider's point-in-time recovery: Reeve has no WAL archive of an external server";
     Error::permanent(MISSING_CAPABILITY, why)
 }

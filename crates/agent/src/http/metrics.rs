@@ -239,7 +239,7 @@ mod tests {
     use crate::http::usage_metrics::tests::sample;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    /// The most series of one tenant. A page has up to 5,000 tenants, and Prometheus scrapes many pages.
+    /// The maximum number of series per tenant. It is low because each agent exports up to 5,000 tenants.
     const SERIES_MAX: usize = 6;
 
     fn tried() -> DatabaseHealth {

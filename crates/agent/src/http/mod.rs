@@ -79,7 +79,7 @@ pub async fn serve(
     axum::serve(listener, router).await
 }
 
-/// Serves the probes while the agent waits to start, with the reason.
+/// Serves the probes while the agent waits to start. `/readyz` returns the reason for the wait.
 pub(crate) async fn serve_while_waiting(listen: SocketAddr, why: watch::Receiver<String>) -> Infallible {
     let not_ready =
         move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *why.borrow())));

@@ -18,7 +18,7 @@ const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
 
 type Answer = (StatusCode, String);
 
-/// GET also serves HEAD. HAProxy's default is OPTIONS.
+/// Each route answers GET, HEAD (through axum's `get`) and OPTIONS, which is HAProxy's default.
 pub(super) fn routes(hosting: Hosting, status: watch::Receiver<Status>) -> Router {
     let primary = {
         let (hosting, status) = (hosting.clone(), status.clone());

@@ -12,7 +12,8 @@ use reeve_database::usage::load::Counters;
 use reeve_domain::group::usage::Load;
 use reeve_domain::group::usage::disk::{Disk, Purpose};
 
-/// How many tenants get series: for counters those with the most query time, and for quotas those closest to theirs.
+/// How many tenants get series. Counters cover the tenants with the most query time, and the quota gauge covers the
+/// tenants that are closest to their quota.
 const TENANTS_MAX: usize = 200;
 
 type TenantLabels = [(&'static str, String); 1];

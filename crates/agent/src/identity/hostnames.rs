@@ -27,7 +27,7 @@ pub struct CertificateHostnames {
 }
 
 impl CertificateHostnames {
-    /// Takes the required names from the configuration. None is held until [`Self::read`] is called.
+    /// Takes the required names from the configuration. No name counts as certified until [`Self::read`] is called.
     pub fn of(config: &Config) -> CertificateHostnames {
         let endpoints = config.advertised_endpoints();
         let is_external = config.external().is_some();

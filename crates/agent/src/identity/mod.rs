@@ -1,5 +1,5 @@
-//! The agent's certificates: obtained with a join token, stored on disk,
-//! renewed at half their lifetime or when the CA changes.
+//! Obtains the agent's certificates with a join token, and stores them on disk. Renews them at half their lifetime, or
+//! when the CA changes.
 
 pub mod hostnames;
 
@@ -54,7 +54,7 @@ pub enum Error {
     Token(#[source] reeve_pki::token::Error),
     #[error("cannot generate a key")]
     Key(#[source] rcgen::Error),
-    #[error("the join token is for another cluster than the one that this agent belongs to")]
+    #[error("the join token is for another cluster, not the one that this agent belongs to")]
     OtherCluster,
     #[error("the join token is for agent {token}, and this is agent {own}; create one with --name {own}")]
     OtherAgent { token: String, own: String },
@@ -88,7 +88,7 @@ impl IdentityFiles {
         self.folder.join(name)
     }
 
-    /// Whether this agent has joined. It may have lost files since.
+    /// Whether this agent has joined. This is true even if some of its files have been lost since.
     pub fn exist(&self) -> bool {
         FILES.iter().any(|name| self.path(name).exists())
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! the registry's list ─┬─► reconcile (on the primary): roles and privileges ─► statuses, back to the registry
-//!                      └─► sessions (on every member): ends those of logins that have ended
+//!                      └─► sessions (on every member): ends the sessions of expired and revoked logins
 //! ```
 //! A login is a member of two roles. The first is `TENANT_login`, which `pg_hba.conf` admits and which has no
 //! privileges. The second gives the privileges: `TENANT_read`, or the application's group role. So a single wrong

@@ -1,4 +1,4 @@
-//! Ends the sessions of logins that have expired or are no longer listed, on a standby too.
+//! Ends the sessions of logins that have expired or are no longer listed. It runs on standbys too.
 //!
 //! It needs neither the registry nor replication: the expiry is in the catalog, and each member gets the list itself.
 
@@ -14,7 +14,7 @@ use crate::hosting::Hosting;
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// The sweep interval while there are no logins.
 const IDLE_SWEEP_EVERY: Duration = Duration::from_secs(30);
-/// Each login's role, whether it may log in now, and each of its sessions.
+/// Returns each personal login's role, whether it may log in now, and the pid of each of its sessions.
 const SESSIONS: &str = "SELECT r.rolname::text, r.rolcanlogin AND coalesce(r.rolvaliduntil > now(), false), a.pid \
     FROM pg_roles r LEFT JOIN pg_stat_activity a ON a.usesysid = r.oid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND r.oid IN {our_roles}";
@@ -55,7 +55,7 @@ async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
             .bind(&ended)
             .execute(hosting.server())
             .await?;
-        info!(count = ended.len(), "ended the sessions of logins that have ended");
+        info!(count = ended.len(), "ended the sessions of expired or revoked logins");
     }
     Ok(!rows.is_empty())
 }

@@ -26,9 +26,9 @@ use reeve_host::disk;
 use reeve_proto::v1::{self, HeldRecord};
 use tracing::{info, warn};
 
-/// The most records to store. At the limit, those of deleted tenants are evicted.
+/// The maximum number of stored records. At the limit, records of deleted tenants are evicted.
 const RECORDS_MAX: usize = 20_000;
-/// Batches that wait for the disk.
+/// The maximum number of batches that wait to be written.
 const QUEUE_MAX: usize = 1_024;
 const CRC_BYTES: usize = 4;
 
@@ -224,8 +224,8 @@ pub struct RecordWriter {
 struct WriterCounters {
     kept: AtomicU64,
     failed: AtomicU64,
-    /// Saving a record failed. Later records are dropped until the next session,
-    /// so that they do not hide the missing one.
+    /// Saving a record failed. Later records are dropped until the next session, because saving them would hide from
+    /// the registry that one is missing.
     stopped: AtomicBool,
 }
 
@@ -266,7 +266,7 @@ impl RecordWriter {
         ids.collect()
     }
 
-    /// Tenants whose record places them on another group than this agent's.
+    /// Tenants whose record places them on a group other than this agent's.
     pub fn departed(&self) -> BTreeSet<TenantId> {
         let held = self.store.held.lock();
         let groups = held.iter().filter(|(subject, _)| subject.starts_with("group/"));

@@ -124,7 +124,7 @@ fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
     let fixture = Fixture::new();
     let store = fixture.open().unwrap();
     assert!(store.is_empty());
-    assert!(store.keep(&fixture.record(1, 7)).unwrap(), "it is new");
+    assert!(store.keep(&fixture.record(1, 7)).unwrap(), "a new record is saved");
     for older in [7, 6] {
         assert!(!store.keep(&fixture.record(1, older)).unwrap(), "revision {older} is not newer");
     }
@@ -210,8 +210,11 @@ fn a_file_of_another_cluster_is_ignored_until_a_valid_record_replaces_it() {
     drop(fixture.open().unwrap());
     fs::copy(other_cluster.file(1), fixture.file(1)).unwrap();
     let store = fixture.open().unwrap();
-    assert!(store.is_empty(), "its higher revision would block the valid record");
-    assert!(fixture.file(1).exists(), "it may be valid under another root");
+    assert!(
+        store.is_empty(),
+        "the foreign record must be ignored, or its revision would block the valid one"
+    );
+    assert!(fixture.file(1).exists(), "the file must be kept, as it may be valid under another root");
     let signed = fixture.record(1, 7);
     assert!(store.keep(&signed).unwrap());
     assert_eq!(fixture.exported(), [signed]);
@@ -230,7 +233,7 @@ fn two_agents_never_write_into_one_folder() {
 }
 
 #[test]
-fn two_writers_at_once_leave_the_newest_of_each_tenant() {
+fn two_writers_at_once_leave_the_newest_record_of_each_tenant() {
     const NEWEST: u64 = 12;
     let fixture = Fixture::new();
     let store = fixture.open().unwrap();

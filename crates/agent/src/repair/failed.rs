@@ -43,12 +43,18 @@ mod tests {
             detail: String::new(),
         };
         let mut failed = FailedRepairs::default();
-        assert!(failed.note(&[&one], |_| true).is_empty(), "the first repair is due");
+        assert!(
+            failed.note(&[&one], |_| true).is_empty(),
+            "a finding is not reported before its first repair"
+        );
         assert!(failed.note(&[], |_| true).is_empty());
-        assert_eq!(failed.note(&[&one], |_| true), [&one], "it was never resolved");
-        assert!(failed.note(&[&one], |_| true).is_empty(), "it was reported already");
+        assert_eq!(failed.note(&[&one], |_| true), [&one], "an open finding that is found again is reported");
+        assert!(failed.note(&[&one], |_| true).is_empty(), "a finding is reported only once");
         assert!(failed.note(&[], |_| false).is_empty());
-        assert!(failed.note(&[&one], |_| true).is_empty(), "it came back");
+        assert!(
+            failed.note(&[&one], |_| true).is_empty(),
+            "the count restarts after the finding was resolved"
+        );
         assert_eq!(failed.note(&[&one], |_| true), [&one]);
     }
 }

@@ -1,4 +1,4 @@
-//! Repairs F10 and F11: which roles can log in, and their passwords.
+//! Repairs findings of the isolation rules F10 (which roles can log in) and F11 (their passwords).
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
 use reeve_database::scram::verifier;

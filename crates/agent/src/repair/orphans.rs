@@ -1,4 +1,4 @@
-//! Decides when to remove a deleted tenant's remains, once they have been reported for long enough.
+//! Decides when to remove a deleted tenant's leftovers. The isolation check reports them as findings of rule F5.
 //!
 //! ```text
 //! F5 with a tenant's name ─► signed as deleted? ─► reported and accepted for long enough? ─► removed and verified

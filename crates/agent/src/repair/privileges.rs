@@ -1,4 +1,4 @@
-//! Repairs F1: database ownership, and privileges on databases and system catalogs.
+//! Repairs findings of the isolation rule F1: database ownership, and privileges on databases and system catalogs.
 
 use crate::hosting::Hosting;
 use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
@@ -117,8 +117,8 @@ pub(super) async fn revoke(
     }
     let server = hosting.server();
     if server.is_shared() {
-        // Run the statements directly. `in_one_transaction` refuses a script that names another cluster's tenant, as a
-        // grantee here may be. That is safe, because these statements change only Reeve's own database.
+        // Run the statements directly. `in_one_transaction` refuses a script that names another cluster's tenant, and a
+        // grantee here may be such a tenant. Skipping that check is safe: the statements change only Reeve's database.
         let script = format!("SET LOCAL lock_timeout = '1500ms'; {}", statements.join("; "));
         sqlx::raw_sql(sqlx::AssertSqlSafe(script)).execute(server).await?;
     } else {
@@ -127,7 +127,7 @@ pub(super) async fn revoke(
     match grants(hosting, allowed, database).await?.is_empty() {
         true => Ok(true),
         false => {
-            Err(Error::retry("GRANT", format!("privileges on {database} remain that other roles granted")))
+            Err(Error::retry("GRANT", format!("{database} still has privileges that other roles granted")))
         }
     }
 }

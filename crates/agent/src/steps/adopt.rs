@@ -48,7 +48,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if let Some(collation) = changed {
         let why = format!(
             "{collation} has another version on this host, so its indexes may give wrong results; run the recovery \
-             again, which loads this tenant and builds them anew"
+             again, which reloads this tenant and rebuilds the indexes"
         );
         return Err(Error::permanent("COLLATION_CHANGED", why));
     }

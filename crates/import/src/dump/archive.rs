@@ -58,8 +58,8 @@ pub(super) fn copy_files(
     for entry in entries.iter().filter(|entry| entry.has_data) {
         if entry.kind != "BLOBS" {
             writer.begin(ROWS_BLOCK, entry.id)?;
-            // A file has no recorded length. To detect truncation, rely on pg_dump ending its INSERT statements with
-            // two empty lines.
+            // A file has no recorded length. pg_dump writes two empty lines after its last INSERT statement, so a file
+            // without them is truncated.
             let empty_lines = copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
             if entry.copy.is_empty() && empty_lines < 2 {
                 return Err(incomplete(entry));

@@ -49,7 +49,7 @@ impl Encoding {
         match given {
             Some(given) if declared.name == "SQL_ASCII" => Ok(Encoding { is_given: true, ..given }),
             Some(given) if given != declared => Err(invalid(format!(
-                "it says that it is in {}; --encoding is only for a dump in SQL_ASCII",
+                "it declares the encoding {}; --encoding is only for a dump in SQL_ASCII",
                 declared.name
             ))),
             _ => Ok(declared),

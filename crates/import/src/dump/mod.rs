@@ -5,7 +5,7 @@
 //! custom ───────────────┼─► entries and rows, in UTF-8 ─► a custom archive that PostgreSQL 15 can read
 //! directory, tar ───────┘
 //! ```
-//! Nothing in a dump runs on this machine. All of this blocks, so it runs on a thread of its own.
+//! Nothing in a dump runs on this machine. This module uses blocking I/O, so call it on a thread of its own.
 
 mod archive;
 mod encoding;
@@ -53,7 +53,7 @@ enum Rows {
 }
 
 impl Dump {
-    /// `encoding` is that of the text in a dump which does not declare one, or declares SQL_ASCII.
+    /// `encoding` applies to a dump that declares no encoding, or declares SQL_ASCII.
     fn of_path(path: &Path, encoding: Option<Encoding>) -> io::Result<Dump> {
         if path.is_dir() {
             return Dump::of_files(Files::Folder(path.to_owned()), encoding);

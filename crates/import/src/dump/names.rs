@@ -23,7 +23,8 @@ pub(super) fn copy(entry: &Entry) -> String {
     format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
 }
 
-/// Adds the schema to an `INSERT` that lacks one, and leaves anything else unchanged. `sql` may be only a first line.
+/// Adds the schema to an `INSERT` that lacks one, and leaves anything else unchanged. It is enough to pass the
+/// statement's first line.
 pub(super) fn insert(sql: &str, schema: &str) -> String {
     let words = Words::of(sql, true);
     match words.0.get(2) {

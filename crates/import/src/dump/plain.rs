@@ -258,7 +258,7 @@ impl Converter<'_, '_> {
             Block::Inserts { .. } => self.writer.end(),
             Block::LargeObjects { is_open: false } => self.writer.int(0),
             Block::LargeObjects { is_open: true } => {
-                Err(self.script.error("a large object before this has no end"))
+                Err(self.script.error("an earlier large object was not closed"))
             }
         }
     }
@@ -323,7 +323,8 @@ impl Converter<'_, '_> {
         self.end_block()?;
         if self.lacks_end {
             return Err(invalid(
-                "it lacks pg_dump's last comment, \"PostgreSQL database dump complete\"; check that the file is whole",
+                "it lacks pg_dump's last comment, \"PostgreSQL database dump complete\"; \
+                 check that the file is complete",
             ));
         }
         if !self.has_objects {
@@ -352,7 +353,7 @@ impl Converter<'_, '_> {
 
     fn several_databases(&self) -> io::Error {
         self.script
-            .error("this is about a whole server or a second database; dump one database, with pg_dump")
+            .error("this line refers to a whole server or a second database; dump one database, with pg_dump")
     }
 
     fn not_from_pg_dump(&self) -> io::Error {

@@ -1,4 +1,4 @@
-//! Finds the locale and the settings of a dump's database, and those that an import cannot keep.
+//! Finds the locale and the settings of a dump's database, and warns about anything that an import cannot keep.
 
 use std::collections::BTreeSet;
 

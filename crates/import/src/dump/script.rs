@@ -126,8 +126,9 @@ impl Script {
             // While a quote is open, scan again only after a line that may close it.
             loop {
                 if !self.append_line()? {
-                    return Err(self
-                        .error("this is not a complete SQL statement; check that the file is a whole dump"));
+                    return Err(
+                        self.error("this is not a complete SQL statement; check that the dump is complete")
+                    );
                 }
                 if !is_quoted || self.raw.iter().any(|byte| b"'\"$/".contains(byte)) {
                     break;

@@ -56,7 +56,7 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
         }
         assert_eq!(written(open(bytes(name), None)).unwrap(), archive, "{name} as a stream");
         assert!(contains(&archive, br#"COPY "desk"."author" ("id", "name") FROM stdin;"#), "{name}");
-        assert!(contains(&written(open(archive, None)).unwrap(), ROWS[0]), "{name} twice");
+        assert!(contains(&written(open(archive, None)).unwrap(), ROWS[0]), "{name} converted twice");
     }
 }
 
@@ -93,7 +93,7 @@ fn a_directory_is_read_like_a_tar_archive_and_must_be_complete() {
 }
 
 #[test]
-fn a_directory_whose_inserts_or_list_of_large_objects_were_cut_is_refused() {
+fn a_directory_whose_inserts_or_list_of_large_objects_were_truncated_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let packed = bytes("15-inserts.tar.gz");
     let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(packed.as_slice()));
@@ -136,7 +136,7 @@ fn a_plain_dump_is_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn a_dump_that_was_cut_anywhere_is_refused() {
+fn a_dump_that_was_truncated_anywhere_is_refused() {
     for name in ["9.6.sql", "9.6.dump", "18.tar.gz"] {
         let whole = bytes(name);
         // Stop 10 bytes short of the end. A plain dump ends with comments, so a cut there loses nothing.
@@ -191,12 +191,12 @@ fn maintenance_statements_are_left_out() {
 }
 
 #[test]
-fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
+fn input_other_than_a_dump_of_one_database_is_refused_with_the_line_number() {
     let table = "CREATE TABLE a (x text);\n";
     for (rest, why) in [
         ("\\! true", "line 2: Reeve does not run psql commands"),
         ("SELECT 1 \\gexec", "line 2: this statement has a psql command"),
-        ("\\connect other", "line 2: this is about a whole server"),
+        ("\\connect other", "line 2: this line refers to a whole server"),
         ("CREATE ROLE app;", "whole server"),
         ("CREATE DATABASE a; CREATE DATABASE b;", "second database"),
         ("-- PostgreSQL database cluster dump", "whole server"),
@@ -208,7 +208,7 @@ fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
         ("COPY a FROM stdin;\nLan\n", "line 2: the rows of this COPY have no end"),
         ("INSERT INTO a VALUES ('Lan\n\n", "line 2: this is not a complete"),
         ("SELECT pg_catalog.lowrite(0, '\\x00');", "no such statement"),
-        ("SELECT pg_catalog.lo_open('1', 131072);", "has no end"),
+        ("SELECT pg_catalog.lo_open('1', 131072);", "was not closed"),
         ("SET client_encoding = 'EUC_TW';", "pg_dump --encoding=UTF8"),
         ("\0", "not a dump"),
     ] {
@@ -232,7 +232,7 @@ fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
 }
 
 #[test]
-fn text_is_converted_and_invalid_bytes_are_named_by_table() {
+fn text_is_converted_and_errors_name_the_tables_with_invalid_bytes() {
     let dump = |declared: &str, row: &[u8]| {
         let head = format!("SET client_encoding = '{declared}';\nCOPY a FROM stdin;\nplain\n");
         [head.as_bytes(), row, b"\n", row, b"\n\\.\nINSERT INTO s.b VALUES ('", row, b"');\n"].concat()

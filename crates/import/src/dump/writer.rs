@@ -51,7 +51,8 @@ impl<'a> Writer<'a> {
         self.aside = entries.map(|entry| (entry, Vec::new())).collect();
     }
 
-    /// Begins a data block. It holds rows, or else each large object's OID and bytes, ending with an OID of 0.
+    /// Begins a data block. A block holds either rows or large objects. Each large object is an OID followed by its
+    /// bytes, and an OID of 0 ends the list.
     pub(super) fn begin(&mut self, block: u8, entry: i64) -> io::Result<()> {
         self.is_discarding = self.only.as_ref().is_some_and(|only| !only.contains(&entry));
         self.current_aside =

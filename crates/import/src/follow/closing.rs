@@ -89,7 +89,7 @@ impl<'a> Closer<'a> {
         obstacle(&mut session, &self.foreign.database).await
     }
 
-    /// Refuses new sessions, ends all others except `own_pids`, and verifies both.
+    /// Makes the database refuse new sessions, ends its sessions except `own_pids`, and verifies both results.
     pub(super) async fn close(&self, own_pids: &[i32]) -> Result<(), Error> {
         let (database, name) = (&self.foreign.database, quoted(&self.foreign.database));
         let mut session = self.session.lock().await;

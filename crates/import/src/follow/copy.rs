@@ -196,9 +196,7 @@ impl<'a> Run<'a> {
             match read {
                 Some((dump, order)) => return Ok((start, dump, order)),
                 None => {
-                    self.caller.progress(
-                        "another session waits to lock a table, so pg_dump is ended and starts again",
-                    );
+                    self.caller.progress("restarting pg_dump, because another session waits to lock a table");
                     self.foreign.end_other_sessions().await?;
                 }
             }

@@ -90,7 +90,9 @@ async fn reopen(run: &Run<'_>) -> Result<(), Error> {
 
 async fn clean_up(run: &Run<'_>) {
     match within(CLEAN_UP_TIMEOUT, run.foreign.clean_up()).await {
-        Ok(()) => run.caller.progress("removed the import's publication from the source, and put its replica identities back"),
+        Ok(()) => run.caller.progress(
+            "removed the import's publication from the source, and restored the tables' replica identities",
+        ),
         Err(error) => run.caller.notice(&format!(
             "warning: the source may still have the publication {} and its replica identities: {error}\n  fix: while the \
              source is open, {CLEAN_UP}",

@@ -11,7 +11,7 @@ pub enum FollowError {
     #[error("cannot connect to {host} port {port}")]
     Connect { host: String, port: u16, why: String, has_password: bool },
     #[error(
-        "the URL leads to a connection pooler, such as PgBouncer, which cannot carry replication or end sessions"
+        "the URL points to a connection pooler, such as PgBouncer, which cannot carry replication or end sessions"
     )]
     Pooler,
     /// The source database is closed. `reopening` holds the statements that would reopen it.
@@ -31,7 +31,7 @@ pub enum FollowError {
     #[error("the dump cannot begin")]
     Locked { attempts: u32 },
     /// The source retains too much WAL: this many bytes.
-    #[error("the source kept more WAL for the import than it may")]
+    #[error("the source retained more WAL for the import than the limit allows")]
     RetainedWal(u64),
     #[error("cannot listen on a loopback port")]
     Listen(#[source] io::Error),
@@ -39,7 +39,7 @@ pub enum FollowError {
     AgentLost,
     #[error("{operation} is being undone")]
     Undoing { operation: String, reason: String },
-    #[error("the tenant was not active within the longest pause")]
+    #[error("the tenant did not become active within --max-pause")]
     PauseTooLong,
     #[error("the operation has not advanced for {0:?}")]
     Stalled(Duration),

@@ -32,8 +32,9 @@ impl History {
     pub(super) async fn check(&self, session: &mut PgConnection) -> Result<(), Error> {
         for (table, before) in &self.0 {
             if hash(session, table).await? != *before {
-                let why =
-                    format!("the migration history in {table} has changed; import it when no migration runs");
+                let why = format!(
+                    "the migration history in {table} has changed; import again when no migration is running"
+                );
                 return Err(Error::permanent(SCHEMA_CHANGED, why));
             }
         }

@@ -204,7 +204,8 @@ async fn of_server(
     }
     if facts.get("publishes") {
         notes.push(
-            "the database's own replication slots get no changes after the switch; drop them then, or they keep the server's WAL"
+            "the database's own replication slots get no changes after the switch; drop them afterwards, \
+             or they will retain WAL"
                 .to_owned(),
         );
     }

@@ -88,14 +88,14 @@ impl Foreign {
             for name in names {
                 publication::remove(&self.source.named(name)).await.map_err(failed)?;
                 caller.progress(&format!(
-                    "removed the publication {name} of an earlier import, and put its replica identities back"
+                    "removed the publication {name} of an earlier import, and restored the tables' replica identities"
                 ));
             }
             Ok(())
         })
     }
 
-    /// Removes this import's slots and publication, and puts the replica identities back.
+    /// Removes this import's slots and publication, and restores the tables' replica identities.
     pub(super) async fn clean_up(&self) -> Result<(), Error> {
         let mut session = self.session.lock().await;
         if session.ping().await.is_err() {

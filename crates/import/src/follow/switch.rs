@@ -65,7 +65,8 @@ impl Switch for ImportSwitch<'_> {
         let Run { closer, foreign, caller, options, .. } = self.run;
         // Print this even with --quiet. If the command is killed from here on, the user has to reopen the source.
         caller.notice(&format!(
-            "closing the source. To reopen it, unless {} becomes active, run in the database {}:\n  {}",
+            "closing the source. If {} does not become active, reopen the source by running this \
+             in the database {}:\n  {}",
             options.slug, closer.outside, closer.reopening
         ));
         self.closed_at = Some(Instant::now());

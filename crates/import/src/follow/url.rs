@@ -128,7 +128,7 @@ impl Address {
             }
             "verify-ca" => PgSslMode::VerifyCa,
             "verify-full" => PgSslMode::VerifyFull,
-            _ => return Err(refusal("sslmode is not one of libpq's")),
+            _ => return Err(refusal("its sslmode is not a value that libpq accepts")),
         };
         let mut address = Address {
             port: port.map_err(|_| malformed("its port is not a number"))?,

@@ -20,13 +20,13 @@ use crate::poll::until;
 use crate::port_plan::PortPlan;
 
 pub(super) const ADMIN: &str = "admin";
-/// Far longer than any stage needs on a loaded machine. A program that dies is detected without waiting for it.
+/// Far longer than any stage needs on a loaded machine. If a program dies, the wait ends before this timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Builder {
     /// Runs `cluster init` for the first node, and writes the other nodes' configuration files.
     pub(super) fn found(&self, recipe: &NodeTemplate, plan: &PortPlan, dir: &Path) -> Result<()> {
-        let first = plan.nodes.first().context("a fleet without nodes")?;
+        let first = plan.nodes.first().context("the fleet has no nodes")?;
         let region = |name: &String| Region { name: name.clone(), display_name: name.to_uppercase() };
         cluster_init(&InitOptions {
             cluster: plan.cluster.clone(),
@@ -156,7 +156,7 @@ impl Fleet {
 
     /// Waits until this node knows a leader and sees all nodes as voters.
     async fn wait_votes(&self, node: &Node) -> Result<()> {
-        until(&format!("node {} among the voters", node.id()), TIMEOUT, async || {
+        until(&format!("node {} to see all nodes as voters", node.id()), TIMEOUT, async || {
             if let Err(dead) = self.ensure_alive() {
                 return Ok(Some(Err(dead)));
             }
@@ -194,7 +194,7 @@ impl Fleet {
         .await?
     }
 
-    /// Fails if a node or an agent has exited, with the end of its log.
+    /// Returns an error if a node or an agent has exited. The error includes the end of that process's log.
     pub fn ensure_alive(&self) -> Result<()> {
         self.nodes.iter().try_for_each(|node| node.process().ensure_running())?;
         self.agents.iter().try_for_each(|agent| agent.process().ensure_running())

@@ -125,7 +125,7 @@ impl Provider {
         }
     }
 
-    /// The account's password, as its file has it.
+    /// Reads the account's password from its file.
     pub fn password(&self) -> Result<String> {
         Ok(fs::read_to_string(self.password_file())?.trim_end().to_owned())
     }

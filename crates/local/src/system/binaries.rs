@@ -25,7 +25,7 @@ impl Binaries {
     }
 }
 
-/// The registry's program alone: offline work on its files needs no agent.
+/// Finds only the registry's program, for offline work on the registry's files, which needs no agent.
 pub fn registry() -> Result<PathBuf> {
     program("reeve-registry")
 }
@@ -52,7 +52,7 @@ fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
         return Ok(found);
     }
     let searched: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-    bail!("{name} is not in {}; build it, or name its folder in REEVE_BIN_DIR", searched.join(", "))
+    bail!("{name} is not in {}; build it, or set REEVE_BIN_DIR to its folder", searched.join(", "))
 }
 
 /// A `cargo build` of the programs into the folder of the running test's profile.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_test_binary_without_a_bin_dir_builds() {
+    fn programs_are_built_only_for_a_test_binary_without_a_bin_dir() {
         let own = std::env::current_exe().unwrap();
         let profile_dir = own.ancestors().nth(2).unwrap();
         assert_eq!(Build::needed_by(&own, None).unwrap().profile_dir, profile_dir);
@@ -188,10 +188,10 @@ mod tests {
         edit("print!(\"one\")");
         assert_eq!(output_in_run(Some("run-1")), "one");
         edit("print!(\"two\")");
-        assert_eq!(output_in_run(Some("run-1")), "one", "a run builds once");
+        assert_eq!(output_in_run(Some("run-1")), "one", "the program must be built only once per run");
         assert_eq!(output_in_run(Some("run-2")), "two");
         edit("print!(\"three\")");
-        assert_eq!(output_in_run(None), "three", "`cargo test` has no run id");
+        assert_eq!(output_in_run(None), "three", "without a run id, every call must build");
 
         edit("no_such_function()");
         for _ in 0..2 {

@@ -10,11 +10,11 @@ use rustix::process::Signal;
 
 use super::os::ProcessIdentity;
 
-/// Other programs, such as a user's shell or psql, may use the host's folder without being part of the host.
+/// The programs that belong to a host. Others, such as a user's shell or psql, may merely use the host's folder.
 const PROGRAMS: [&str; 5] = ["reeve-agent", "postgres", "initdb", "pg_basebackup", "pg_rewind"];
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The processes of these programs that work in `dir`, or have a path in it as an argument.
+/// The processes of `PROGRAMS` whose working directory, or one of whose arguments, is a path in `dir`.
 pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

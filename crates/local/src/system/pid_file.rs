@@ -69,7 +69,7 @@ impl PidFile {
         self.write(|page| page.postgres.push(data_dir.to_owned()))
     }
 
-    /// Stops all recorded processes, blocking, and removes the file. `is_kept` keeps a temporary folder for debugging.
+    /// Stops all recorded processes, waits for them, and removes the file. `is_kept` keeps a temporary fleet's folder.
     pub(crate) fn close(&self, is_kept: bool) {
         let mut page = self.page.lock();
         page.is_temporary &= !is_kept;
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dead_owners_processes_are_stopped_and_a_live_owners_are_not() {
+    fn processes_are_stopped_only_if_their_owner_is_dead() {
         let folder = tempfile::tempdir().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let mut children: Vec<_> =

@@ -40,7 +40,7 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
             }
         }
         let Some(first) = blocks.pop() else {
-            bail!("no {count} free ports between {} and {}", RANGE.start, RANGE.end);
+            bail!("cannot find {count} free ports between {} and {}", RANGE.start, RANGE.end);
         };
         if let Some(lock) = lock(first)? {
             own.locks.push(lock);

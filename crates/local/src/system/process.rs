@@ -123,7 +123,7 @@ impl Process {
         state.child.is_some()
     }
 
-    /// Fails with the end of its log if it has exited unexpectedly.
+    /// Returns an error if the process has exited. The error includes the end of its log.
     pub(crate) fn ensure_running(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.poll_exit();
@@ -268,7 +268,7 @@ mod tests {
         let (_dir, process) = shell("exec sleep 60");
         process.start().unwrap();
         assert!(process.start().is_err(), "it must not start twice");
-        assert!(!process.revive().unwrap(), "it runs");
+        assert!(!process.revive().unwrap(), "a running process must not be restarted");
         process.kill9().unwrap();
         assert!(!process.is_running());
         assert!(process.revive().unwrap() && process.is_running());
@@ -280,8 +280,9 @@ mod tests {
     async fn process_that_ignores_sigterm_is_killed() {
         let (_dir, process) = shell("trap '' TERM; echo deaf; while :; do sleep 0.05; done");
         process.start().unwrap();
-        let received =
-            poll::until("the trap", STOP_TIMEOUT, async || Ok(process.tail().contains("deaf").then_some(())));
+        let received = poll::until("the shell to set its trap", STOP_TIMEOUT, async || {
+            Ok(process.tail().contains("deaf").then_some(()))
+        });
         received.await.unwrap();
         process.pause();
         process.resume();
@@ -294,7 +295,8 @@ mod tests {
         let (_dir, process) =
             shell("echo main panicked at a.rs; echo why; seq 20; echo no such file >&2; exit 3");
         process.start().unwrap();
-        let dead = poll::until("its death", STOP_TIMEOUT, async || Ok(process.ensure_running().err()));
+        let dead =
+            poll::until("the shell to exit", STOP_TIMEOUT, async || Ok(process.ensure_running().err()));
         let message = dead.await.unwrap().to_string();
         assert!(message.contains("exit status: 3") && message.contains("no such file"), "{message}");
         assert!(message.contains("panicked at a.rs\n  why\n"), "{message}");

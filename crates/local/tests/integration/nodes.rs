@@ -58,7 +58,7 @@ async fn persistent_fleet_restarts_from_its_folder() -> Result<()> {
     let after = identity(&fleet).await?;
     ensure!(before == after, "the cluster changed after the restart: {before:?}, {after:?}");
     fleet.shutdown().await?;
-    ensure!(home.join("fleet.json").exists(), "a kept fleet lost its folder");
+    ensure!(home.join("fleet.json").exists(), "a persistent fleet's folder was removed");
     Ok(())
 }
 
@@ -73,15 +73,15 @@ async fn fleet_grows_and_shrinks_and_keeps_its_members_after_a_restart() -> Resu
     let mut fleet = start().await?;
     let added = fleet.add_node().await?.id();
     fleet.wait_whole().await?;
-    ensure!(added == 3 && !fleet.can_grow(), "node {added} was added");
-    ensure!(fleet.add_node().await.is_err(), "there is no spare for a fourth node");
+    ensure!(added == 3 && !fleet.can_grow(), "expected node 3 to use the last spare; added node {added}");
+    ensure!(fleet.add_node().await.is_err(), "a fourth node was added without a spare");
     fleet.remove_node(1).await?;
     fleet.wait_whole().await?;
     ensure!(fleet.node(1).is_err() && fleet.hops().get("n2->n1").is_err());
     fleet.shutdown().await?;
     let fleet = start().await?;
     let ids: Vec<u64> = fleet.nodes().iter().map(|node| node.id()).collect();
-    ensure!(ids == [2, 3], "nodes {ids:?} were restarted");
+    ensure!(ids == [2, 3], "expected nodes 2 and 3 after the restart, got {ids:?}");
 
     // The leak scan finds a secret in a log.
     let token = fleet.token(Role::Service, "logged", "", &[]).await?;

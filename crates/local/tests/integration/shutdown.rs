@@ -23,13 +23,13 @@ async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Re
     let fleet = builder.node_settings(DRAIN.parse()?).start().await?;
     let first = fleet.leader().await?;
     let other = fleet.nodes().iter().find(|node| node.id() != first.id());
-    let other = other.context("another node")?;
+    let other = other.context("there is no other node")?;
 
     // Two endless streams, and one call in progress that is blocked until the test reads more.
     let mut watch = watch(first).await?;
     let mut tail = tail(first).await?;
     let mut copy = copy(&fleet, first).await?;
-    let pid = first.pid().and_then(Pid::from_raw).context("it runs")?;
+    let pid = first.pid().and_then(Pid::from_raw).context("the leader is not running")?;
     kill_process(pid, Signal::TERM)?;
 
     // Leadership is transferred first.
@@ -41,9 +41,12 @@ async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Re
 
     // Then the node ends its endless streams and stops accepting connections.
     let status = ends(&mut watch).await?;
-    ensure!(info(&status).reason == Reason::NodeStopping, "a watch: {status}");
+    ensure!(info(&status).reason == Reason::NodeStopping, "the watch ended for another reason: {status}");
     let status = ends(&mut tail).await?;
-    ensure!(info(&status).reason == Reason::NodeStopping, "a tail: {status}");
+    ensure!(
+        info(&status).reason == Reason::NodeStopping,
+        "the audit tail ended for another reason: {status}"
+    );
     until("the listener to close", TIMEOUT, async || {
         let knocked = tokio::net::TcpStream::connect(first.address()).await;
         Ok(knocked.is_err().then_some(()))
@@ -61,7 +64,7 @@ async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Re
         Ok(stopping.filter(|node| node.matched_index >= written).map(drop))
     })
     .await?;
-    ensure!(first.is_running(), "it exited with a call in progress: {:?}", first.exit_code());
+    ensure!(first.is_running(), "the node exited with a call in progress: {:?}", first.exit_code());
 
     // The call completes, and then the node exits.
     let mut sum = Vec::new();
@@ -69,8 +72,8 @@ async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Re
         sum = piece.sha256;
     }
     ensure!(sum.len() == 32, "the snapshot ended without its checksum");
-    let code = until("the node to leave", TIMEOUT, async || Ok(first.exit_code())).await?;
-    ensure!(code == 0, "it ended with {code}");
+    let code = until("the node to exit", TIMEOUT, async || Ok(first.exit_code())).await?;
+    ensure!(code == 0, "the node exited with code {code}");
     in_order(first)
 }
 
@@ -133,7 +136,7 @@ async fn ends<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
 /// The current leader, which must not be the stopping node.
 async fn leader_of(fleet: &Fleet, stopping: &Node) -> Result<std::sync::Arc<Node>> {
     let mut others = fleet.nodes().iter().filter(|node| node.id() != stopping.id());
-    let other = others.next().context("another node")?;
+    let other = others.next().context("there is no other node")?;
     let leader = get_cluster(other).await?.leader_id;
     let found = fleet.nodes().iter().find(|node| node.id() == leader);
     found.filter(|node| node.id() != stopping.id()).cloned().context("there is no leader")

@@ -1,7 +1,7 @@
 //! Finds the size of request that an HTTP sink accepts.
 //!
 //! The limit halves when a request is too large. After some successes a larger size is tried, so an outage does not
-//! leave a stream slow. Each failed try makes the next one rarer, so a real limit costs few requests.
+//! leave a stream slow. Each failed trial lengthens the wait for the next one, so a real limit wastes few requests.
 
 /// The initial and the largest number of successful requests at the limit before a larger size is tried.
 const GROW_AFTER_MIN: u32 = 4;
@@ -9,7 +9,7 @@ const GROW_AFTER_MAX: u32 = 4_096;
 
 pub(super) struct BatchSize {
     limit: usize,
-    /// The limit to go back to, until a request above it has succeeded.
+    /// The previous limit, to return to if a larger request fails. It is cleared once a larger request succeeds.
     proven: Option<usize>,
     successes: u32,
     grow_after: u32,

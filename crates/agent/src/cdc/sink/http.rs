@@ -90,7 +90,7 @@ impl Http {
     }
 }
 
-/// The first events whose array has at most `limit` bytes, and at least one.
+/// The leading events that fit into a JSON array of `limit` bytes. At least one event is always returned.
 fn fitting(events: &Events, limit: usize) -> &Events {
     let mut bytes = 1;
     let fit = events.iter().take_while(|(_, event)| {

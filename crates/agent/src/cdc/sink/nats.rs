@@ -91,7 +91,9 @@ impl Nats {
         let events: &[(EventId, Range<usize>)] = &candidates[..too_large.unwrap_or(candidates.len())];
         if events.is_empty() {
             let bytes = rest[0].1.len() + HEADER_BYTES;
-            return Err(format!("an event needs {bytes} bytes, and max_payload is {limit}; raise it there"));
+            return Err(format!(
+                "an event needs {bytes} bytes, and max_payload is {limit}; raise it on the NATS server"
+            ));
         }
 
         let (subject, base) = (self.servers.subject().to_owned(), session.published);

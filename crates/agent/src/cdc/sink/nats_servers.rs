@@ -34,7 +34,7 @@ enum Login {
 }
 
 impl Servers {
-    /// `user` and `password` are as in the URL. A user without a password is a token.
+    /// `user` and `password` are still percent-encoded, as in the URL. A user without a password is treated as a token.
     pub(super) fn new(
         list: Vec<Destination>,
         user: &str,

@@ -29,7 +29,7 @@ pub(super) struct LoginSuccess {
 
 /// Whether the tenant should be probed: it has admission rules and an enabled login.
 ///
-/// On an external server the rules alone are enough. There `logins` comes from the catalog, so it lacks a login that a
+/// On an external server, no login is required. There `logins` comes from the catalog, so it lacks a login that a
 /// failover has lost, and the probe must detect exactly that loss.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());

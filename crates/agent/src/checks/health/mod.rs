@@ -6,8 +6,8 @@
 //! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles,
 //! database or the server's configuration have changed, after a failure, and once per `login_every` in any case.
 //!
-//! Beyond a thousand tenants, only the load query gets more expensive with their number. Tenants whose last probe
-//! failed go first, and take up to half of a round. A tenant's code never runs with more privileges than its own.
+//! Beyond a thousand tenants, only the load query gets more expensive as tenants are added. Tenants whose last probe
+//! failed go first, and take up to half of a round. A tenant's code never runs with more privileges than the tenant's.
 
 mod login_probe;
 mod password_cache;
@@ -65,8 +65,8 @@ pub struct HealthPlan {
 }
 
 impl HealthPlan {
-    /// The fewest probes per round, in addition to retries, that keep every tenant's result recent enough for the
-    /// registry.
+    /// The minimum number of probes per round, not counting retries, that keeps every tenant's result recent enough for
+    /// the registry.
     fn least_tries(&self, tenants: usize) -> usize {
         check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
     }
@@ -160,7 +160,7 @@ pub struct HealthChecker {
 }
 
 impl HealthChecker {
-    /// Runs no check yet.
+    /// Creates a checker without starting it.
     pub fn new(
         hosting: impl Into<Hosting>,
         plan: HealthPlan,

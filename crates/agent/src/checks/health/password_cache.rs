@@ -37,7 +37,7 @@ impl PasswordCache {
         PasswordCache { source, tenants, held: Mutex::default() }
     }
 
-    /// Drops the passwords of all other tenants, and those whose credential version has changed.
+    /// Drops the passwords of tenants that are not in `known`, and those whose credential version has changed.
     pub(super) fn keep_only(&self, known: &BTreeSet<TenantId>) {
         let is_in_force =
             |id: &TenantId, cached: &CachedPassword| self.tenants.credential_version(id) == cached.version;
@@ -137,13 +137,13 @@ mod tests {
             *registry.fetches.lock()
         };
         assert_eq!(refused(0, 60).await, 1, "no second fetch within a minute");
-        assert_eq!(refused(60, 86_400).await, 6 + 23, "then after 1, 2, 4 … minutes, and each hour");
+        assert_eq!(refused(60, 86_400).await, 6 + 23, "the pause doubles from a minute up to an hour");
         // After a successful login, the next rejection fetches at once.
         passwords.note_accepted(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);
         // A new credential version also causes a fetch at once.
         *registry.version.lock() += 1;
         assert_eq!(refused(86_460, 86_520).await, 31);
-        assert_eq!(refused(86_520, 86_530).await, 32, "the pauses are short again");
+        assert_eq!(refused(86_520, 86_530).await, 32, "a new version resets the backoff");
     }
 }

@@ -13,7 +13,7 @@ use super::FAILURES_MIN;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
     WrongPassword,
-    /// The password is right, but the role has `NOLOGIN` or the server's rules refuse it.
+    /// The password is right, but the role has `NOLOGIN` or `pg_hba.conf` refuses it.
     Disabled,
 }
 
@@ -43,8 +43,8 @@ impl Rejections {
     /// Records a rejection. `starts` is the server's start count.
     ///
     /// A login that was already rejected before the restart does not count as lost: an operator may have disabled it.
-    /// A single earlier rejection is ignored, since a probe can reach the new server before the
-    /// agent notices the restart.
+    /// A single earlier rejection is ignored, since a probe can reach the new server before the agent notices the
+    /// restart.
     pub(super) fn note_rejected(&mut self, tenant: &TenantId, starts: u32, why: Rejection) {
         let last = self.last.get(tenant).copied();
         let is_lost = match last {

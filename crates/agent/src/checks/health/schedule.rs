@@ -1,4 +1,4 @@
-//! Chooses the tenants to probe: up to half a round for recent failures, the rest round-robin.
+//! Chooses the tenants to probe. Recent failures take up to half of a round, and the rest are chosen round-robin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -158,7 +158,7 @@ mod tests {
         for _ in 0..4 {
             assert_eq!(fixture.round(|id| others.contains(id)).len(), TRIES);
         }
-        assert_eq!(fixture.unconfirmed(), busy, "the other failures are confirmed");
+        assert_eq!(fixture.unconfirmed(), busy, "only the busy tenants' failures may stay unconfirmed");
     }
 
     #[test]

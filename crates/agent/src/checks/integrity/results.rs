@@ -114,7 +114,7 @@ impl Results {
             let saved = serde_json::from_slice::<Results>(&bytes).ok();
             let saved = saved.filter(|saved| saved.format == FORMAT);
             if saved.is_none() {
-                warn!(path = %path.display(), "cannot read the results of integrity checks; they are repeated");
+                warn!(path = %path.display(), "cannot read the saved integrity results; the checks will run again");
             }
             saved
         });
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_checked_soon_then_on_schedule_and_less_often_while_that_fails() {
+    fn first_check_is_early_later_ones_follow_the_schedule_and_failed_ones_back_off() {
         let mut one = Fixture::new();
         assert_eq!(one.at(0).age, None);
         let mut now = 0;
@@ -469,7 +469,7 @@ mod tests {
     fn damage_stays_with_a_database_that_is_replaced_and_put_back() {
         let mut one = Fixture::new();
         one.run_requested(inconsistent());
-        // The OIDs of the live database and of the kept ones. Returns the damage of the live one and of the server.
+        // Takes the OIDs of the live and the replaced databases. Returns the live database's and the server's damage.
         let mut swap = |live: i64, kept: &[i64]| {
             let seen = |oid| Observed { identity: (oid, 7), last_failure: None, can_amcheck: false };
             let databases = [("db".to_owned(), seen(live)), (SERVER.to_owned(), seen(0))];

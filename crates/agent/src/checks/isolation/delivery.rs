@@ -60,7 +60,7 @@ impl DeliveryState {
         self.accepted = round.found.into_iter().collect();
     }
 
-    /// Forgets the check times of all other tenants.
+    /// Forgets the check times of tenants that are not in `known`.
     pub(super) fn keep_only(&mut self, known: &BTreeSet<TenantId>) {
         self.last_checked.retain(|tenant, _| known.contains(tenant));
     }
@@ -147,14 +147,14 @@ mod tests {
             "only the inspected database counts as checked"
         );
         let (_, same) = report(2, &[&one, &two], &[], false, false);
-        assert_eq!(same, last_checked, "the round was rejected");
+        assert_eq!(same, last_checked, "a rejected round must not count as a check");
         let (_, same) = report(3, &[&one, &two], &[], true, true);
-        assert_eq!(same, last_checked, "the report was truncated");
+        assert_eq!(same, last_checked, "a truncated report must not count as a check");
         let (fourth, next) = report(4, &[&two, &three], &[&three], false, true);
         assert_eq!(
             next,
             [(one, first), (two.clone(), fourth)].into(),
-            "a step was running on the third tenant"
+            "a tenant with a running step must not count as checked"
         );
         let cut = RoundResult {
             found: vec![ObservedFinding::more(Rule::Object, Some(two.clone()))],
@@ -163,7 +163,11 @@ mod tests {
         };
         delivery.push(cut);
         delivery.acknowledge(5, true);
-        assert_eq!(delivery.last_checked(), &next, "some findings were omitted");
+        assert_eq!(
+            delivery.last_checked(),
+            &next,
+            "a tenant with omitted findings must not count as checked"
+        );
         delivery.keep_only(&[two.clone()].into());
         assert_eq!(delivery.last_checked(), &BTreeMap::from([(two, fourth)]));
     }

@@ -115,7 +115,7 @@ struct FindingsState {
 }
 
 impl IsolationChecker {
-    /// Runs no check yet.
+    /// Creates a checker without starting it.
     pub fn new(
         hosting: impl Into<Hosting>,
         plan: IsolationPlan,
@@ -143,7 +143,7 @@ impl IsolationChecker {
         Some((state.last.clone()?, state.open.len()))
     }
 
-    /// Forgets all rounds: the instance is no longer the primary, and another agent's checks count.
+    /// Forgets all rounds. Call it when the instance stops being the primary, as another agent then runs the checks.
     pub fn reset(&self) {
         *self.state.lock() = FindingsState::default();
     }

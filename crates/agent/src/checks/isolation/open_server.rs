@@ -1,4 +1,4 @@
-//! F15: tests whether an external server accepts connections without TLS, or without a password.
+//! Tests whether an external server accepts connections without TLS, or without a password (isolation rule F15).
 //!
 //! An attempt ends when the server asks for the password, so none is sent.
 
@@ -31,8 +31,8 @@ pub(super) struct OpenServerCheck {
 }
 
 impl OpenServerCheck {
-    /// Tries as the account and as one tenant, since the server's rules may differ by role and database. Fails if an
-    /// attempt is inconclusive.
+    /// Connects as the agent's account and as one tenant, since `pg_hba.conf` may treat roles and databases
+    /// differently. Fails if an attempt is inconclusive.
     pub(super) async fn check(
         &mut self,
         server: &Server,

@@ -1,5 +1,5 @@
-//! Runs the isolation rules: all of them on a server that the agent runs,
-//! and only the catalog rules on an external one.
+//! Runs the isolation rules: all of them on a server that the agent manages, and only the catalog rules on an external
+//! server.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub async fn check(
     Ok(found)
 }
 
-/// The rules that [`check`] leaves out. The registry derives the same from the capabilities that the agent reports.
+/// The rules that [`check`] leaves out. The registry derives the same list from the agent's reported capabilities.
 pub fn not_checked(hosting: &Hosting) -> Vec<NotChecked> {
     match hosting.own() {
         Some(_) => Vec::new(),
@@ -70,7 +70,7 @@ pub async fn check_side_database(
     let server = hosting.server();
     let target = CheckTarget::One(tenant);
     let mut found = shared_catalogs::check(server, &mut begin(server).await?, allowed, target).await?;
-    // What is wrong elsewhere must not keep a tenant from being restored.
+    // A finding about another database must not keep a tenant from being restored.
     found.retain(|found| found.subject.contains(database));
     found.extend(check_database(hosting, allowed, tenant, database).await?);
     found.retain(|found| found.bars(tenant));

@@ -58,7 +58,7 @@ impl Admission {
         Ok(self.list().allowlists.contains_key(tenant))
     }
 
-    /// Marks a tenant whose roles were created again as in service.
+    /// Puts a tenant back in service after its roles were recreated.
     pub(crate) async fn note_recreated(&self, tenant: &TenantId) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.mark(tenant, Some(Mark::Open)).await.map(drop)
@@ -89,8 +89,8 @@ impl Admission {
         self.swapped_in.lock().clear();
     }
 
-    /// Closes the databases of tenants that have moved or were deleted.
-    /// If left open, they would accept writes that are lost.
+    /// Closes the databases of tenants that have moved or were deleted. If left open, they would accept writes that
+    /// would then be lost.
     pub(super) async fn close_departed(
         &self,
         list: &List,
@@ -106,7 +106,7 @@ impl Admission {
                 continue;
             }
             match admission::set(&self.server, &tenant, false).await {
-                // The isolation check reports the privilege that keeps it open.
+                // The isolation check reports the privilege that keeps the database open.
                 Err(error) if error.is_permanent() => continue,
                 closed => closed?,
             };

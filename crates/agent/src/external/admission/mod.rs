@@ -99,7 +99,7 @@ impl Admission {
         !self.list().allowlists.is_empty()
     }
 
-    /// The last awaited revision whose admission the server enforces.
+    /// The latest revision that the registry was waiting for, and whose admission list the server now enforces.
     pub(super) fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }

@@ -25,7 +25,7 @@ impl Admission {
         let _changing = self.changing.lock().await;
         let was_marked = self.mark(tenant, Some(Mark::Open)).await? == Some(Mark::Open);
         let is_open = wanted(&self.list(), tenant, Some(Mark::Open)).ok_or_else(not_listed)?;
-        // An undo must succeed for a tenant that a failover has lost, so that it can be restored or deleted.
+        // If a failover has lost the tenant, an undo must still succeed, so that the tenant can be restored or deleted.
         if !provision::exists(&self.server, tenant).await? {
             return Ok(Outcome::Done(Proof::of("CONNECT: the tenant has no database here")));
         }

@@ -253,7 +253,7 @@ async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
     name.point_to(new.address().port);
     until("the agent's new start", TIMEOUT, async || {
         let log = std::fs::read_to_string(agent.log())?;
-        let after = log.split_once("another major version").map(|(_, after)| after);
+        let after = log.split_once("major version has changed").map(|(_, after)| after);
         Ok(after.filter(|after| after.contains("this agent acts")).map(drop))
     })
     .await?;

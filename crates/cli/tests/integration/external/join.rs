@@ -286,7 +286,7 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
         (flags(&reader_host, reader_port, &address.ca_file), "is a standby"),
         (flags(&address.host, address.port, &other_ca), "was not issued by a CA"),
         // Another spelling of 127.0.0.1, which the certificate lacks.
-        (flags("[::ffff:127.0.0.1]", address.port, &address.ca_file), "does not fit the host name"),
+        (flags("[::ffff:127.0.0.1]", address.port, &address.ca_file), "does not match the host name"),
     ] {
         site.expect_refusal(&format!("{server} {rest}"), why)?;
     }

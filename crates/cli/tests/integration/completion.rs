@@ -86,7 +86,7 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
             .args(["--no-config", "-c", &shell_code])
             .env("HOME", dir.path())
             .output()
-            .context("fish; scripts/setup.sh test installs it")?;
+            .context("running fish; scripts/setup.sh test installs it")?;
         ensure!(ran.status.success() && ran.stderr.is_empty(), "{}", String::from_utf8_lossy(&ran.stderr));
         // fish prints a description after each completion.
         let offered = String::from_utf8(ran.stdout)?;
@@ -137,7 +137,7 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
         let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         sane(&text).with_context(|| file.display().to_string())?;
     }
-    ensure!(fs::read_dir(&pages)?.count() == verbs.len() + 1, "a page too many");
+    ensure!(fs::read_dir(&pages)?.count() == verbs.len() + 1, "there are more pages than commands");
     // If `man` and groff are installed, also render one page and check that there are no warnings.
     if Command::new("man").arg("--version").output().is_ok()
         && Command::new("groff").arg("--version").output().is_ok()

@@ -70,7 +70,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         }
     }
 
-    // The refusals did not use up the token, and an existing copy of the cluster's root certificate is no conflict.
+    // The refusals did not use up the token, and an existing copy of the cluster's root certificate is accepted.
     let dir = tempfile::tempdir()?;
     fs::copy(fleet.admin_files().ca, dir.path().join("root.crt"))?;
     fs::write(dir.path().join("audit.jsonl.part"), FOREIGN)?;

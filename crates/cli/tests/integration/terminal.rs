@@ -84,7 +84,7 @@ fn colour_is_used_only_on_a_terminal_and_can_be_turned_off() -> Result<()> {
     let words = ["context", "use", "nobody"];
     let stderr_of = |command: &mut Command| -> Result<String> {
         let (code, text) = Terminal::run(80, command)?.ended()?;
-        ensure!(code != Some(0), "it did not fail");
+        ensure!(code != Some(0), "the command did not fail");
         Ok(text)
     };
     let plain = stderr_of(&mut reeve(&config, &words))?;

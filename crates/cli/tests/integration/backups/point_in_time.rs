@@ -82,7 +82,7 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
         app.admit(slug, 7).await?;
         expected.push((slug, app.digest(slug).await?));
     }
-    // Without a forced WAL switch, the agent gets these commits archived within about a minute.
+    // Without a forced WAL switch, these commits still reach the archive within about a minute.
     let segment =
         app.as_superuser("postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn() - 50)").await?;
     app.wait_archived(&segment).await?;

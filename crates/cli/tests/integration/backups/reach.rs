@@ -16,7 +16,7 @@ use super::whole_server::{PATIENTS, ask, open_folder};
 use crate::fixtures::faketime::libfaketime;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
+async fn a_restore_across_a_clock_jump_loses_no_row_and_warns() -> Result<()> {
     let clock = Clock::new()?;
     let bin = clock.0.path().join("bin");
     let fleet = small_fleet().agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", &bin.to_string_lossy());
@@ -78,7 +78,7 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_time_is_lost_with_a_file_of_the_archiver_or_a_change_of_key() -> Result<()> {
+async fn the_restore_window_survives_lost_archiver_files_and_a_key_rotation() -> Result<()> {
     let fleet = small_fleet().start().await?;
     fleet.add_backup_stores(7).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;

@@ -100,8 +100,10 @@ async fn a_move_survives_kills_and_leaves_earlier_times_restorable() -> Result<(
     ];
     let with_kills = async || {
         failpoints.set(moments[0].0)?;
-        let operation =
-            until("the target", TIMEOUT, async || start_move(&app, "hue", TARGET).await.map(Some)).await?;
+        let operation = until("the target to accept the move", TIMEOUT, async || {
+            start_move(&app, "hue", TARGET).await.map(Some)
+        })
+        .await?;
         for (index, (_, member)) in moments.into_iter().enumerate() {
             failpoints.reached().await?;
             fleet.lose_host(member)?;

@@ -15,7 +15,7 @@ use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 const URL: &str = "s3://backups/vn";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
+async fn no_backup_is_lost_when_requests_to_the_bucket_fail() -> Result<()> {
     let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let flags = format!("{} --ca-file {}", flags(&app, &server.endpoint())?, server.ca_file().display());
@@ -34,7 +34,7 @@ async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
         ensure!(server.failed() > failed, "{rule:?} matched no request");
     }
 
-    // A backup that cannot be read back fails, and is not listed.
+    // A backup that cannot be verified fails, and is not listed.
     let backups = app.list("hue").await?.backups;
     app.admit("hue", 1).await?;
     server.fail(Rule::each("GET", "/00000000", Fault::FlipAnswer { byte: 100 }));
@@ -48,7 +48,7 @@ async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
 
     drop(server);
     app.undone(app.start_restore("hue", "latest").await?, "BACKUP_STORE", "").await?;
-    ensure!(app.list("hue").await?.backups == backups, "a store that is down is not damage");
+    ensure!(app.list("hue").await?.backups == backups, "an outage of the store changed the list of backups");
     drop(app);
     fleet.shutdown().await
 }

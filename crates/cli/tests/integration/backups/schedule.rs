@@ -31,7 +31,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
 
     app.expect("backup policy hue --every off --drill-every off", 0, &[])?;
     app.expect("tenant unhold hue", 0, &[])?;
-    let last = until("expiry of all but the last", TIMEOUT, async || {
+    let last = until("expiry of all but the latest backup", TIMEOUT, async || {
         let backups = app.list("hue").await?.backups;
         Ok(<[_; 1]>::try_from(backups).ok())
     })

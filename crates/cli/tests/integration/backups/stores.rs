@@ -24,7 +24,7 @@ async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_is_a_copy_and_keeps_its_keys_if_new_ones_fail() -> Result<()> {
+async fn a_bucket_can_be_the_copy_and_keeps_its_credentials_if_new_ones_fail() -> Result<()> {
     let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     fleet.add_backup_stores(7).await?;
@@ -65,7 +65,7 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
     }
     let stores = stores(app).await?;
     ensure!(stores.len() == 1 && stores[0].current, "{stores:?}");
-    until("the tests' files to be deleted", TIMEOUT, async || {
+    until("the store checks' files to be deleted", TIMEOUT, async || {
         let is_test = |file: &PathBuf| file.to_string_lossy().contains("/check-");
         Ok((!files_below(first)?.iter().any(is_test)).then_some(()))
     })

@@ -23,7 +23,7 @@ fn two_groups() -> Builder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tenants_are_tried_and_moved_between_groups_of_one_version() -> Result<()> {
+async fn an_upgrade_between_groups_of_one_version_runs_a_trial_and_moves_the_tenants() -> Result<()> {
     let fleet = two_groups().start().await?;
     upgrade_and_go_back(&fleet).await?;
     fleet.shutdown().await

@@ -116,7 +116,7 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -> Result<()> {
+async fn a_store_outage_loses_no_wal_and_a_missing_segment_raises_an_alert() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(small_fleet()).start().await?;
     fleet.add_backup_stores(7).await?;
@@ -175,7 +175,7 @@ async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unmounts_during_writes_and_before_a_new_wal_key_lose_no_time() -> Result<()> {
+async fn unmounts_during_writes_and_before_a_new_wal_key_leave_no_gap() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     app.add_scans("hue", 40).await?;

@@ -45,7 +45,7 @@ async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change()
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
     // BackupStoreMissing may have been raised before the store was added.
-    until("no alert is open", TIMEOUT, async || {
+    until("all open alerts to resolve", TIMEOUT, async || {
         Ok((admin.json("alert ls", 0)?["alerts"] == Value::Array(Vec::new())).then_some(()))
     })
     .await?;
@@ -69,7 +69,7 @@ async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change()
     postgres.ask("postgres", "CREATE ROLE intruder SUPERUSER").await?;
     let broken = alert(&admin, "the isolation alert", "IsolationFindingCritical", |_| true).await?;
     ensure!(broken["subject"] == "vn-1" && broken["severity"] == "critical", "{broken}");
-    ensure!(broken["told"] == false, "the alert cannot have been delivered: {broken}");
+    ensure!(broken["told"] == false, "the alert is marked as delivered while the webhook is down: {broken}");
     until("a delivery attempt", TIMEOUT, async || Ok(received.has_refused().then_some(()))).await?;
     received.refuse(false);
     alert(&admin, "the alert to be delivered", "IsolationFindingCritical", |one| one["told"] == true).await?;

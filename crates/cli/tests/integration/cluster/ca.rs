@@ -136,7 +136,8 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     let stale = stale_admin(&fleet, &old, &both)?;
     ensure!(call(&fleet.addresses(), &stale).await.is_err(), "the old root is still trusted");
 
-    // Everything restarts from its files, replicates, joins and signs records under the new root.
+    // Under the new root, nodes and agents restart from their files, and replication, enrollment and the signing of
+    // records still work.
     for node in fleet.nodes() {
         node.stop().await?;
         node.start()?;

@@ -70,7 +70,7 @@ async fn a_bundle_has_the_registrys_status_and_no_confidential_data() -> Result<
     ensure!(status["quorum"]["voters"] == 3 && status["tenants"] == 1, "{status}");
 
     let files = fleet.admin_files();
-    let secret = token.rsplit(['.', ':', '-']).next().context("an odd token")?.to_owned();
+    let secret = token.rsplit(['.', ':', '-']).next().context("the token has no secret")?.to_owned();
     let kept = [
         ("the token", token),
         ("the token's secret", secret),

@@ -28,7 +28,7 @@ const LEFT_OUT: [(&str, &str); 7] = [
     ("reeve-agent --config agent.toml join", "needs PostgreSQL"),
     (
         "reeve-agent --config agent.toml",
-        "needs PostgreSQL; crates/cli/tests/integration/recovery/agent_records.rs has the records",
+        "needs PostgreSQL; crates/cli/tests/integration/recovery/agent_records.rs tests an agent's records",
     ),
     ("reeve cluster join-token --role service --name kiosk", "needs a tenant, and so PostgreSQL"),
 ];
@@ -39,12 +39,12 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     operator.play("Create the cluster", &[]).await?;
     operator.play("Add a node", &[]).await?;
     operator.play("Add a node", &[("n2", "n3")]).await?;
-    ensure!(operator.voters().await? == [1, 2, 3].into(), "three nodes vote");
+    ensure!(operator.voters().await? == [1, 2, 3].into(), "all three nodes must be voters");
     operator.play("Add a PostgreSQL server", &[]).await?;
     operator.play("Enroll services and people", &[]).await?;
     operator.play("People's names", &[]).await?;
 
-    // One node at a time, the leader last.
+    // Upgrade one node at a time, and the leader last.
     let leader = operator.status().await?["leader_id"].as_u64().context("no leader")?;
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.chain([leader]) {
@@ -75,7 +75,11 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
 
     // These sections need a clock that is two months ahead, so `certificate_expiry` runs them.
     operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
-    ensure!(operator.played == guide_steps::headings(), "{:?} were carried out", operator.played);
+    ensure!(
+        operator.played == guide_steps::headings(),
+        "only these sections were run: {:?}",
+        operator.played
+    );
     let left_out: BTreeSet<_> = LEFT_OUT.iter().map(|(words, _)| *words).collect();
     ensure!(operator.left_out == left_out, "only these were left out: {:?}", operator.left_out);
     for (words, why) in LEFT_OUT {
@@ -207,7 +211,7 @@ impl Operator {
     /// Starts a node with `config`, or with its previous configuration if that is `None`.
     fn start(&mut self, machine: &str, config: Option<&str>) -> Result<()> {
         let had = self.services.get(machine).map(|service| service.config.clone());
-        let config = config.map(str::to_owned).or(had).context("nothing was started there yet")?;
+        let config = config.map(str::to_owned).or(had).context("no node was ever started on this machine")?;
         let log = File::options().create(true).append(true).open(self.log(machine))?;
         let [_, _, http] = self.ports[machine];
         let child = Command::new(reeve_local::registry_program()?)
@@ -226,11 +230,11 @@ impl Operator {
 
     /// Sends SIGTERM, and checks that the node exits cleanly.
     async fn stop(&mut self, machine: &str) -> Result<()> {
-        let service = self.services.get_mut(machine).context("nothing runs there")?;
-        let mut child = service.child.take().context("it is stopped already")?;
+        let service = self.services.get_mut(machine).context("no node runs on this machine")?;
+        let mut child = service.child.take().context("the node is already stopped")?;
         kill_process(Pid::from_child(&child), Signal::TERM)?;
         let ended = until("the node to exit", TIMEOUT, async || Ok(child.try_wait()?)).await?;
-        ensure!(ended.code() == Some(0), "it ended with {ended}");
+        ensure!(ended.code() == Some(0), "the node exited with {ended}");
         Ok(())
     }
 
@@ -273,7 +277,10 @@ impl Operator {
         ensure!(after["cluster"] == before["cluster"], "{after}");
         ensure!(after["cluster_id"] != before["cluster_id"], "the cluster id must change: {after}");
         let revision = |status: &Value| status["freshness"]["revision"].as_u64();
-        ensure!(revision(&after) > revision(before), "{after}\nbegan before\n{before}");
+        ensure!(
+            revision(&after) > revision(before),
+            "the revision must increase, from\n{before}\nto\n{after}"
+        );
         Ok(())
     }
 

@@ -68,7 +68,7 @@ fn node(status: &Value, id: u64) -> Result<&Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Result<()> {
+async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_survives() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let home = tempfile::tempdir()?;
@@ -141,7 +141,7 @@ fn say(command: &Value) -> Result<Child> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_is_shown_and_a_second_votes_after_the_two_commands_that_were_printed() -> Result<()> {
+async fn status_shows_one_node_and_the_commands_that_add_node_prints_add_a_voter() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let home = tempfile::tempdir()?;
@@ -191,7 +191,8 @@ async fn followers_forward_leader_transfers_and_node_removals_to_the_leader() ->
         let request_transfer = v1::TransferLeaderRequest { to_node_id: to, ..Default::default() };
         async move { anyhow::Ok(node?.api().cluster().transfer_leader(request_transfer).await.map(drop)) }
     };
-    let refused = request_transfer(transfer_target, 77).await?.expect_err("there is no such node");
+    let refused =
+        request_transfer(transfer_target, 77).await?.expect_err("a transfer to an unknown node must fail");
     ensure!(info(&refused).reason == Reason::NodeNotFound, "{refused}");
     request_transfer(dead, transfer_target).await??;
     until("the transfer target to lead", TIMEOUT, async || {
@@ -227,7 +228,7 @@ async fn followers_forward_leader_transfers_and_node_removals_to_the_leader() ->
     .await?;
     let removals = [before, transfer_target].map(|through| remove("needed", before, through));
     for refused in futures::future::join_all(removals).await {
-        let refused = refused?.expect_err("the removal would lose the quorum");
+        let refused = refused?.expect_err("a removal that would lose the quorum must fail");
         ensure!(info(&refused).reason == Reason::QuorumAtRisk, "{refused}");
         ensure!(refused.message().contains("only 1 of them"), "{refused}");
     }

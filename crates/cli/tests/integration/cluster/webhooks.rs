@@ -130,7 +130,7 @@ fn has_error(hook: &Value, text: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
+async fn every_kind_of_event_arrives_despite_failing_endpoints() -> Result<()> {
     let mut fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     fleet.add_backup_stores(0).await?;
     fleet.add_member("eu-1", "eu").await?;
@@ -211,7 +211,7 @@ fn break_store(fleet: &Fleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
+async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     // Avoid elections on a busy machine. They would delay the test, because a new leader waits a minute before
     // it commits the delivery progress.
     let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
@@ -250,7 +250,7 @@ async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     receiver.expect("all", "vn-1", "failover").await?;
 
     // Once the progress is committed, a new leader repeats nothing.
-    until("a report of the progress", TIMEOUT, async || {
+    until("the delivery progress to be committed", TIMEOUT, async || {
         let hook = app.admin.json("webhook ls", 0)?["webhooks"][0].clone();
         let (_, records) = app.admin.code_and_output("audit tail --shard fleet --limit 100 -o wide")?;
         let report = format!(" {} delivered", hook["delivered"]);

@@ -38,7 +38,7 @@ async fn an_alert_leads_to_its_fix() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_pass_axe_and_a_webhook_can_do_without_slugs() -> Result<()> {
+async fn pages_pass_axe_and_notifications_can_omit_tenant_slugs() -> Result<()> {
     let (fleet, received) = start("tenant_slugs = false").await?;
     let app = exceed_a_quota(&fleet).await?;
     let sent = notification(&received).await?.to_string();

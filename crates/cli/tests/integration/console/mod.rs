@@ -1,4 +1,4 @@
-//! The web console against a real fleet: most of it over plain HTTP, and what needs a browser in Chromium.
+//! Tests the web console against a real fleet. Most tests use plain HTTP; those that need a browser use Chromium.
 
 mod alerts;
 mod approvals;

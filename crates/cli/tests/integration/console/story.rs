@@ -47,7 +47,7 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
             "revoke" => {
                 let id = format!("spiffe://{}/person/on-call", fleet.cluster());
                 app.expect(&format!("principal revoke {id} --confirm {id}"), 0, &[])?;
-                // A linearizable read, after which the serving node has applied the revocation.
+                // This read is linearizable, so the serving node has applied the revocation once it returns.
                 serving.api().access().list_principals(v1::ListPrincipalsRequest::default()).await?;
             }
             other => bail!("unknown request {other}"),

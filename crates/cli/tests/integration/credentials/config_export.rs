@@ -269,7 +269,7 @@ fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_without_a_client_follow_a_rotation_without_a_failed_connection() -> Result<()> {
+async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_connection() -> Result<()> {
     let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;

@@ -73,7 +73,7 @@ impl Dev {
         let output = BufReader::new(child.stdout.take().context("no output")?);
         let (mut dev, mut banner) = (Dev { child, output }, String::new());
         while !banner.contains("Press Ctrl-C to stop") {
-            ensure!(dev.output.read_line(&mut banner)? > 0, "it ended early: {banner}");
+            ensure!(dev.output.read_line(&mut banner)? > 0, "`reeve dev` exited early: {banner}");
         }
         Ok((dev, banner))
     }
@@ -196,7 +196,7 @@ fn psql_keeps_its_input_signals_and_exit_code(home: &Home) -> Result<()> {
     ensure!(password.len() > 16 && arguments.contains("ON_ERROR_STOP"));
     ensure!(!arguments.contains(&password), "the password is an argument");
     input.write_all(b"SELECT 1 / 0;\n")?;
-    ensure!(psql.wait()?.code() == Some(3), "psql ends with 3 when a script fails");
+    ensure!(psql.wait()?.code() == Some(3), "psql must exit with 3 when a script fails");
 
     let mut terminal = Terminal::run(120, &mut home.command("psql cho-ray -- -n -P pager=off")?)?;
     terminal.wait_for("=> ")?;
@@ -210,7 +210,7 @@ fn psql_keeps_its_input_signals_and_exit_code(home: &Home) -> Result<()> {
     terminal.interrupt()?;
     terminal.wait_for("canceling statement")?;
     terminal.types("\\q")?;
-    ensure!(terminal.ended()?.0 == Some(0), "Ctrl-C ends the query, not psql");
+    ensure!(terminal.ended()?.0 == Some(0), "Ctrl-C must end the query, not psql");
     Ok(())
 }
 
@@ -232,8 +232,8 @@ fn urls_verify_the_server(home: &Home) -> Result<()> {
     fs::write(&ca, reeve_pki::ca::root(id, now)?.cert_pem)?;
     let refusal = fails(&mut psql_with(&libpq), 2)?;
     ensure!(refusal.contains("certificate verify failed"), "{refusal}");
-    ensure!(home.ok("url cho-ray")? == libpq, "the URL is stable");
-    ensure!(succeeds(&mut psql_with(&libpq))? == "t", "the CA file is repaired");
+    ensure!(home.ok("url cho-ray")? == libpq, "the URL changed");
+    ensure!(succeeds(&mut psql_with(&libpq))? == "t", "the CA file was not repaired");
 
     let password = parsed.password().context("no password")?;
     for (format, parameter) in [("prisma", "sslcert"), ("jdbc", "sslrootcert")] {

@@ -88,7 +88,7 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
     secrets.add(name, given.password.as_bytes(), &[])?;
 
     // Log in with the right role and the reversed password. The wrong password must not be logged either.
-    let write = tenant.write().cloned().context("nowhere to write")?;
+    let write = tenant.write().cloned().context("the tenant has no write endpoint")?;
     let wrong: String = given.password.chars().rev().collect();
     let options = PgConnectOptions::new_without_pgpass()
         .host(&write.host)
@@ -119,11 +119,11 @@ fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
         )?;
         known += 1;
     }
-    ensure!(known >= 5, "{known} keys were found");
+    ensure!(known >= 5, "only {known} keys were found");
     let root = dir.join("root.key");
     is_guarded(&root)?;
     let root = hex::decode(fs::read_to_string(root)?.trim())?;
-    secrets.add("the root of all sealing", &root, &["/root.key"])
+    secrets.add("the root key", &root, &["/root.key"])
 }
 
 /// Adds the join tokens of nodes and agents to `secrets`. Each may appear only in its own token file.
@@ -136,7 +136,7 @@ fn tokens(dir: &Path, secrets: &mut Secrets) -> Result<()> {
         secrets.add_token(format!("token {home}"), &token, &[&home])?;
         known += 1;
     }
-    ensure!(known == 3, "two nodes and an agent joined, with {known} tokens");
+    ensure!(known == 3, "expected the tokens of two nodes and an agent, but found {known}");
     Ok(())
 }
 
@@ -210,7 +210,7 @@ async fn no_secret_appears_outside_its_own_file() -> Result<()> {
     let unused = fleet.token(Role::Service, "spare", "", &[]).await?;
     secrets.add_token("an unused token", &unused, &[])?;
     let spent = fleet.token(Role::Service, "lab", "", &[]).await?;
-    secrets.add_token("a token that is shown twice", &spent, &[])?;
+    secrets.add_token("a token that is presented twice", &spent, &[])?;
     for is_good in [true, false] {
         let shown = join::enroll(&fleet.addresses(), &spent, &KeyRequest::generate()?).await;
         ensure!(shown.is_ok() == is_good, "a token must work exactly once");

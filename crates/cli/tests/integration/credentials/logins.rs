@@ -28,7 +28,7 @@ CREATE VIEW purging AS SELECT purge()::text;
 CREATE OR REPLACE FUNCTION admitted() RETURNS bigint LANGUAGE sql SECURITY DEFINER AS 'SELECT count(*) FROM public.patient';";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_is_one_principals_and_can_do_only_what_it_is_for() -> Result<()> {
+async fn a_login_belongs_to_one_principal_and_has_only_the_requested_access() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
     // This login expires while the next case runs.
@@ -39,13 +39,13 @@ async fn a_login_is_one_principals_and_can_do_only_what_it_is_for() -> Result<()
     short.is_dropped(fleet.postgres(GROUP)?).await?;
     runs_psql(&app).await.context("psql")?;
     queries(&app).await.context("query")?;
-    ends(&app).await.context("ends")?;
+    ends(&app).await.context("ending logins")?;
     drop(app);
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_follows_a_failover_and_ends_on_a_standby() -> Result<()> {
+async fn a_login_survives_a_failover_and_revocation_ends_its_session_on_a_standby() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(3).start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let (reader, other) =
@@ -256,7 +256,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
 
     app.add_scans("hue", 3).await?;
     app.expect("tenant set hue --quota 9MB --on-quota block --force", 0, &[])?;
-    until("the quota", TIMEOUT, async || {
+    until("the quota to block writes", TIMEOUT, async || {
         let mut session = writer.session(postgres).await?;
         Ok((ask(&mut session, "UPDATE lab.result SET id = id").await == "53400").then_some(()))
     })

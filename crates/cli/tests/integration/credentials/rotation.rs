@@ -65,8 +65,10 @@ async fn a_manual_rotation_reaches_the_credentials_holders() -> Result<()> {
     ensure!(steps == ["prepare_login", "publish_credential", "retire_login"], "{steps:?}");
     ensure!(sqlx::query("SELECT 1").execute(&mut *inside).await.is_err(), "the session was not ended");
     drop(inside);
-    until("the service to follow", TIMEOUT, async || Ok(write(&service, "cho-ray.example").await.ok()))
-        .await?;
+    until("the service to use the new password", TIMEOUT, async || {
+        Ok(write(&service, "cho-ray.example").await.ok())
+    })
+    .await?;
     let held = age(&admin, "cho-ray")?;
     ensure!(held["version"] == 3 && held["behind_count"] == 0, "{held}");
 
@@ -104,7 +106,7 @@ async fn old_credentials_are_rotated_on_schedule_and_services_follow() -> Result
         write(&service, domain).await?;
     }
     for slug in ["cho-ray", "hue"] {
-        until(&format!("{slug} to be changed twice"), TIMEOUT, async || {
+        until(&format!("two rotations for {slug}"), TIMEOUT, async || {
             let domain = format!("{slug}.example");
             write(&service, &domain).await?;
             let version = age(&admin, slug)?["version"].as_u64();

@@ -25,7 +25,7 @@ async fn a_tenant_moves_in_both_directions_and_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
+async fn copies_and_moves_also_work_with_a_superuser_account() -> Result<()> {
     let options = Options { superuser: true, ..Options::default() };
     let external = External::start(options).await?;
     copies(&external).await?;

@@ -137,7 +137,7 @@ async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -
 }
 
 #[tokio::test]
-async fn the_server_of_external_is_used_without_a_superuser_and_is_kept() -> Result<()> {
+async fn dev_external_uses_its_server_without_a_superuser_and_persists_it() -> Result<()> {
     let user = User::new()?;
     let first = user.start("--external --tenants 0 --persist fleet")?;
     let banner = first.output();
@@ -329,7 +329,7 @@ impl Dev {
             if let Some(status) = self.child.try_wait()? {
                 return Ok(status.code());
             }
-            ensure!(Instant::now() < deadline, "reeve dev does not end:\n{}", self.output());
+            ensure!(Instant::now() < deadline, "reeve dev did not exit:\n{}", self.output());
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -60,7 +60,7 @@ impl Name {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired() -> Result<()> {
+async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_for_repair() -> Result<()> {
     let options = provider::Options { replica: true, ..Default::default() };
     let builder = Fleet::builder().direct().nodes(1).regions([REGION, OWN_REGION]);
     let (provider, mut fleet) =
@@ -173,7 +173,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
 async fn wait_replayed(provider: &Provider) -> Result<()> {
     let replica = provider.replica().context("no replica")?;
     let written = provider.sql("postgres", "SELECT pg_current_wal_flush_lsn()").await?;
-    until("the replica", TIMEOUT, async || {
+    until("the replica to catch up", TIMEOUT, async || {
         let has_all = format!("SELECT pg_last_wal_replay_lsn() >= '{written}'");
         Ok((replica.ask("postgres", &has_all).await? == "t").then_some(()))
     })
@@ -251,7 +251,7 @@ async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let (agent, pid) = (fleet.agent(AGENT)?, fleet.agent(AGENT)?.pid());
     name.point_to(new.address().port);
-    until("the agent's new start", TIMEOUT, async || {
+    until("the agent to restart", TIMEOUT, async || {
         let log = std::fs::read_to_string(agent.log())?;
         let after = log.split_once("major version has changed").map(|(_, after)| after);
         Ok(after.filter(|after| after.contains("this agent acts")).map(drop))

@@ -108,12 +108,12 @@ async fn until_open(app: &Channel<'_>, expected: &BTreeSet<String>) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_and_repairs_keep_to_this_clusters_objects() -> Result<()> {
+async fn checks_and_repairs_touch_only_this_clusters_objects() -> Result<()> {
     checks_and_repairs(false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_and_repairs_of_a_superuser_keep_to_this_clusters_objects() -> Result<()> {
+async fn checks_and_repairs_as_a_superuser_touch_only_this_clusters_objects() -> Result<()> {
     checks_and_repairs(true).await
 }
 
@@ -174,7 +174,7 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
 
     let admitted = "SELECT has_database_privilege('{a}', '{a}', 'CONNECT'), has_database_privilege('{b}', '{b}', 'CONNECT')";
     let admitted = provider.sql("postgres", &named(admitted)).await?;
-    ensure!(admitted == "t|f", "a repair changed an admission: {admitted}");
+    ensure!(admitted == "t|f", "a repair changed a tenant's CONNECT privilege: {admitted}");
     let ever = findings(&app.admin.json("isolation report --closed", FOUND)?, false);
     let about_others = |line: &&String| {
         !(line.contains(&a)
@@ -285,7 +285,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
          FROM unnest('{{{hue}_a,{vinh}_a,{kon_tum}_a}}'::name[]) WITH ORDINALITY AS n (rolname, place) \
          JOIN pg_authid USING (rolname) ORDER BY place"
     );
-    until("the lost logins", TIMEOUT, async || {
+    until("the lost logins to be restored", TIMEOUT, async || {
         let state = provider.sql("postgres", &state).await?;
         ensure!(state == "t|t\nt|f\nf|t", "{state}");
         Ok(Some(()))

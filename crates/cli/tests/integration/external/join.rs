@@ -226,7 +226,7 @@ async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_password_comes_from_either_version_of_vaults_engine() -> Result<()> {
+async fn the_password_comes_from_either_version_of_vaults_kv_engine() -> Result<()> {
     let Some(vault) = Vault::start()? else {
         return Ok(());
     };

@@ -55,7 +55,7 @@ pub struct Options {
 pub struct External {
     pub fleet: Fleet,
     pub provider: Provider,
-    /// The server's objects before an agent had seen it.
+    /// The server's objects before any agent connected to it.
     before: BTreeSet<String>,
 }
 

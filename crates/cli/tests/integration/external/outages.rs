@@ -127,7 +127,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     agent.stop().await?;
     provider.stop().await?;
     agent.start()?;
-    until("the reason for waiting", TIMEOUT, async || {
+    until("the agent to log why it waits", TIMEOUT, async || {
         Ok(std::fs::read_to_string(agent.log())?.contains("waiting for the external server").then_some(()))
     })
     .await?;

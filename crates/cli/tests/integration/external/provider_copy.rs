@@ -1,4 +1,4 @@
-//! The guide's way to bring one tenant back from a physical copy of the server.
+//! Follows the guide's steps to recover one tenant from a physical copy of the server.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::{Access, Selector};

@@ -100,7 +100,10 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     converge(&it, &all, &tables).await?;
     let replica = all.replica(&id);
     let mut resent = replica.announced("table_snapshot_begin").into_iter();
-    ensure!(!resent.any(|event| event["table"]["table"] == "visit"), "a new column needs no resend");
+    ensure!(
+        !resent.any(|event| event["table"]["table"] == "visit"),
+        "adding a column must not resend the table"
+    );
     let has_room =
         |event: &Value| event["table"]["columns"][2]["name"] == "room" || event["after"]["room"].is_string();
     let first = replica.events.iter().find(|event| has_room(event));
@@ -147,7 +150,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     for stream in [stream, masked_stream] {
         app.expect(&format!("cdc rm {stream}"), 0, &[])?;
     }
-    until("the streams' objects to go", TIMEOUT, async || {
+    until("the streams' objects to be dropped", TIMEOUT, async || {
         let left = format!("{SLOTS} UNION ALL SELECT pubname FROM pg_publication");
         Ok(it.sql("hue", &left).await?.is_empty().then_some(()))
     })
@@ -158,7 +161,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> {
+async fn a_stream_resumes_from_its_slot_and_reports_a_gap_if_the_slot_is_lost() -> Result<()> {
     let it = start(true).await?;
     let app = onboard(&it).await?;
     let (id, consumer) = (it.id("hue")?, Consumer::start().await?);
@@ -188,7 +191,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
     ensure!(write_and_count_gaps().await?.is_empty());
     ensure!(it.fleet.acting_agent(GROUP).await?.name() == SPARE);
 
-    // A recovery begins another timeline, as a promotion does, and keeps the slot.
+    // Archive recovery starts a new timeline, as a promotion does, but keeps the slot.
     provider("ALTER SYSTEM SET restore_command = 'false'").await?;
     it.provider.stop().await?;
     std::fs::write(it.provider.postgres().data_dir().join("recovery.signal"), "")?;
@@ -249,7 +252,7 @@ async fn converge(it: &External, consumer: &Consumer, tables: &[&str]) -> Result
         let replica = consumer.replica(&id);
         let names = replica.tables().into_iter();
         let found: Vec<_> = names.map(|name| (name.clone(), sorted(replica.rows(&name)))).collect();
-        ensure!(found == expected, "it has {found:?}, and not {expected:?}");
+        ensure!(found == expected, "the consumer has {found:?}, expected {expected:?}");
         Ok((replica.is_complete && replica.outdated.is_empty()).then_some(()))
     })
     .await?;

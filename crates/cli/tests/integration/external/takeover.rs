@@ -58,9 +58,9 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     app.expect("tenant delete late --no-backup --confirm late", 0, &[])?;
     let logged = std::fs::read_to_string(fleet.agent(SPARE)?.log())?.len();
     fleet.agent(SPARE)?.resume();
-    until("the former agent to give up", TIMEOUT, async || {
+    until("the frozen agent to stop acting", TIMEOUT, async || {
         let log = std::fs::read_to_string(fleet.agent(SPARE)?.log())?;
-        let log = log.get(logged..).context("a shorter log")?;
+        let log = log.get(logged..).context("the log became shorter")?;
         Ok((log.contains("has stopped acting") && log.contains("NOT_PRIMARY")).then_some(()))
     })
     .await?;

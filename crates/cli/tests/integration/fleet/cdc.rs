@@ -99,7 +99,7 @@ async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
 }
 
 async fn has_slots(app: &Channel<'_>, count: &str) -> Result<()> {
-    until("the slots", TIMEOUT, async || {
+    until("the expected number of slots", TIMEOUT, async || {
         let found = app.fleet.postgres(GROUP)?.ask("postgres", SLOTS).await?;
         Ok((found == count).then_some(()))
     })

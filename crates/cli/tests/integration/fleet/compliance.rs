@@ -52,7 +52,7 @@ async fn the_report_shows_which_checks_pass_and_who_had_access() -> Result<()> {
 
         // The report reads the store, so it notices when the store is unavailable or files are missing.
         let passed = ["audit checkpoints passed", "database audit passed"];
-        until("the audit lines to pass", TIMEOUT, async || {
+        until("the audit checks to pass", TIMEOUT, async || {
             app.expect("audit checkpoint", 0, &[])?;
             Ok(app.expect("compliance report hue", 10, &passed).ok().map(drop))
         })

@@ -79,7 +79,7 @@ async fn restart_while_the_agent_is_away(fleet: &Fleet, admin: &Admin<'_>) -> Re
     agent.kill9()?;
     agent.start()?;
     expect(admin, "group config set vn-1 jit=off", 0, "applied")?;
-    ensure!(agent.postgres().pid() == postmaster, "it restarted again");
+    ensure!(agent.postgres().pid() == postmaster, "PostgreSQL restarted again");
     Ok(())
 }
 

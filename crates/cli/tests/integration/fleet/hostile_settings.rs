@@ -21,7 +21,7 @@ const TABLE: &str =
     "CREATE TABLE visit (id int PRIMARY KEY, day date DEFAULT '2026-01-02', took interval DEFAULT '1 day');";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> {
+async fn no_group_setting_affects_reeves_own_sessions_and_tools() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(3).start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let sink = Sink::listen().await?;

@@ -14,7 +14,7 @@ const CHECK: &str = "reeve integrity check --group GROUP";
 const REINIT: &str = "reeve group reinit GROUP MEMBER --confirm MEMBER";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()> {
+async fn a_single_member_group_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()> {
     let fleet = small_fleet().start().await?;
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;

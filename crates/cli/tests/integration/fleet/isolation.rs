@@ -100,7 +100,7 @@ async fn break_every_wall(
 
 /// Uses the agent's default settings, and makes the violations at the worst moment: just after a round of checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
+async fn every_kind_of_violation_is_reported_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
     let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
@@ -110,7 +110,7 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let began = Instant::now();
     agent.kill9()?;
     agent.start()?;
-    report(&admin, "a round", 0, |seen| {
+    report(&admin, "a round of checks", 0, |seen| {
         let ago = seen["audited"][0]["last_round_ms"].as_u64();
         ago.is_some_and(|ago| (3_000..began.elapsed().as_millis()).contains(&u128::from(ago)))
     })
@@ -246,7 +246,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     let its = of(&seen, stranger);
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
     let kept = postgres.ask(stranger, "SELECT count(*) FROM patient").await;
-    ensure!(kept? == "0", "its table is gone");
+    ensure!(kept? == "0", "the unknown tenant's table is gone");
     Ok(())
 }
 

@@ -66,7 +66,7 @@ fn a_hidden_tenant_stays_hidden(app: &Channel<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() -> Result<()> {
+async fn a_peak_survives_a_restart_a_switchover_and_a_move_and_is_deleted_with_its_tenant() -> Result<()> {
     // With three nodes, calls are forwarded to the leader.
     let mut fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
     fleet.add_member("vn-1", "vn").await?;
@@ -81,7 +81,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
     // Only this agent has recorded the peak. Wait until it has saved its samples to disk.
     let former = fleet.agent("vn-1")?;
     let measured = std::time::SystemTime::now();
-    until("a save", SETTLE, async || {
+    until("the agent to save its samples", SETTLE, async || {
         let is_new = |file: &std::path::PathBuf| {
             file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at > measured)
         };

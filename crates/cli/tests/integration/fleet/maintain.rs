@@ -183,8 +183,8 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
-    // An open transaction makes only the table that it locks fail. A failed reindex leaves an invalid index copy,
-    // which the next reindex drops.
+    // An open transaction fails the run only for the table that it locks. A failed reindex leaves an invalid index
+    // copy, which the next reindex drops.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("INSERT INTO scan VALUES (2)").execute(&mut *blocker).await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
@@ -217,7 +217,7 @@ async fn blocked_run(app: &Channel<'_>, command: &str, blocker: &mut PgConnectio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maintain_lets_other_operations_pass_while_a_transaction_blocks_its_cleanup() -> Result<()> {
+async fn maintain_lets_other_operations_run_while_a_transaction_blocks_its_cleanup() -> Result<()> {
     let fleet = small_fleet().start().await?;
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;

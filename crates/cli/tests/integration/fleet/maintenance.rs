@@ -169,7 +169,7 @@ async fn zones(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_of_one_alerts_while_automatic_restarts_are_off() -> Result<()> {
+async fn a_single_member_group_alerts_while_automatic_restarts_are_off() -> Result<()> {
     let programs = Programs::install()?;
     let fleet = programs.fleet(1).await?;
     let admin = Admin::of(&fleet)?;
@@ -182,7 +182,7 @@ async fn a_group_of_one_alerts_while_automatic_restarts_are_off() -> Result<()> 
         Ok((alerts.contains("RestartPending") && alerts.contains("automatic restarts are off")).then_some(()))
     })
     .await?;
-    ensure!(started(&fleet, "vn-1").await? <= before, "it was restarted");
+    ensure!(started(&fleet, "vn-1").await? <= before, "PostgreSQL was restarted");
 
     expect(&admin, "group maintenance vn-1 --automatic-restarts on", 0, &[])?;
     wait_for_restart(&fleet, "vn-1", before).await?;

@@ -33,7 +33,7 @@ async fn announce_gateway(fleet: &Fleet, gateway: &FaultProxy) -> Result<()> {
     let vpn = format!("host = \"{}\"\nport = {}", at.ip(), at.port()).parse::<toml::Table>()?;
     let postgres = settings.get_mut("postgres").and_then(toml::Value::as_table_mut);
     let networks = toml::Table::from_iter([("vpn".to_owned(), toml::Value::Table(vpn))]);
-    let postgres = postgres.context("settings of PostgreSQL")?;
+    let postgres = postgres.context("no [postgres] settings")?;
     postgres.insert("networks".to_owned(), toml::Value::Table(networks));
     agent.stop().await?;
     fs::write(agent.config(), toml::to_string(&settings)?)?;
@@ -52,7 +52,7 @@ async fn connected_address(service: &reeve_client::Fleet) -> Result<String> {
     let who = "SELECT current_database()::text FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl";
     let database: String = sqlx::query_scalar(who).fetch_one(&pool).await?;
     ensure!(database == tenant.database(), "connected to {database}");
-    let write = tenant.write().context("nowhere to write")?;
+    let write = tenant.write().context("the tenant has no write endpoint")?;
     Ok(format!("{}:{}", write.host, write.port))
 }
 
@@ -114,7 +114,7 @@ async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() 
     .await?;
     ensure!(second.connections() > 0 && connected_address(&near).await? == direct);
 
-    // Programs without a client choose their network too.
+    // Programs without a client library choose their network too.
     let admin = Admin::of(&fleet)?;
     let home = tempfile::tempdir()?;
     let path = |name: &str| home.path().join(name).display().to_string();
@@ -129,7 +129,7 @@ async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() 
         &format!("cluster enroll --token-file {} --name house --dir {}", path("token"), path("identity")),
     )?;
     ensure!(enrolled.status.success(), "{}", text(&enrolled));
-    let port = second.address().rsplit_once(':').context("a port")?.1.to_owned();
+    let port = second.address().rsplit_once(':').context("no port")?.1.to_owned();
     for (verb, host) in [
         ("service-file", format!("host=127.0.0.3\nport={port}\n")),
         ("pgbouncer-ini", format!("host='127.0.0.3' port={port} ")),

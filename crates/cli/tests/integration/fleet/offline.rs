@@ -51,7 +51,7 @@ impl Service {
     }
 
     async fn wait_saved(&self, text: &str, is_there: bool) -> Result<()> {
-        until(&format!("{text} saved: {is_there}"), TIMEOUT, async || {
+        until(&format!("the cache to be updated (contains {text}: {is_there})"), TIMEOUT, async || {
             let has_it = String::from_utf8_lossy(&fs::read(self.cache())?).contains(text);
             Ok((has_it == is_there).then_some(()))
         })
@@ -102,7 +102,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     let (ward, lab) =
         (Service::enroll(&fleet, "ward", &link).await?, Service::enroll(&fleet, "lab", &link).await?);
     let key = ward.folder.path().join("client.key");
-    ensure!(ward.builder().offline_cache(key).build().is_err(), "another file would be replaced");
+    ensure!(ward.builder().offline_cache(key).build().is_err(), "the key file was accepted as a cache");
     ensure!(ward.builder().offline_cache(ward.cache().join("missing/file")).build().is_err());
     ensure!(ward.builder().offline_cache(ward.cache()).watch(false).build().is_err());
     fs::write(lab.cache(), "reeve offline cache 1\ndamaged")?;
@@ -123,7 +123,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
 
     link.set(ProxyMode::Cut);
     fleet.cut_from_registry("vn-1");
-    write(&first, "hue").await.context("a first pool")?;
+    write(&first, "hue").await.context("opening the first pool")?;
     drop(first);
     // The whole site restarts.
     fleet.lose_host("vn-1")?;
@@ -131,10 +131,10 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     fleet.cut_from_registry("vn-1");
     let second = ward.start()?;
     eventually_write(&second, "hue").await?;
-    ensure!(second.resolve(&Selector::slug("vinh")?).await.is_err(), "it is suspended");
+    ensure!(second.resolve(&Selector::slug("vinh")?).await.is_err(), "a suspended tenant was resolved");
     let lab_id = format!("spiffe://{}/svc/lab", fleet.cluster());
     app.expect(&format!("principal revoke {lab_id} --confirm {lab_id}"), 0, &[])?;
-    write(&revoked, "hue").await.context("the revocation waits for the link")?;
+    write(&revoked, "hue").await.context("a revocation must not apply while the link is cut")?;
 
     link.set(ProxyMode::Pass);
     fleet.restore_host("vn-1")?;
@@ -149,7 +149,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
 
     // After the time limit, the offline cache is not used.
     app.expect("group offline vn-1 --for 1s --service ward", 0, &[])?;
-    until("the end of the limit", TIMEOUT, async || {
+    until("the offline time limit to expire", TIMEOUT, async || {
         let nowhere = ward.builder().nodes([format!("127.0.0.1:{}", free_ports(1)?[0])]);
         let copy = ward.folder.path().join("copy");
         fs::copy(ward.cache(), &copy)?;
@@ -166,7 +166,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
+async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins() -> Result<()> {
     let settings = toml::toml! {
         [access]
         certificate_lifetime_ms = 90000
@@ -195,12 +195,12 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
     // Keep writing until the certificate of eu-1 has expired; that group is not an offline site. Without the
     // registry, the primary of vn-1 stays writable because its standby renews its lease.
     while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
-        write(&first, "hue").await.context("cut off")?;
+        write(&first, "hue").await.context("while the site is cut off")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let control = app.service.resolve(&Selector::slug("paris")?).await?;
     let pool = app.service.pool(&control, Access::Write).await?;
-    let refused = pool.acquire().await.err().context("eu-1 has a valid certificate")?;
+    let refused = pool.acquire().await.err().context("the certificate of eu-1 has not expired")?;
     ensure!(refused.to_string().to_lowercase().contains("expired"), "{refused}");
     drop(first);
     let second = ward.start()?;

@@ -75,9 +75,9 @@ async fn queued_operations_show_what_they_wait_for_and_start_in_order() -> Resul
         let kind = &measured["kinds"][kind];
         let parts = kind["times"].as_array().context("no times")?;
         let part = |name: &str| parts.iter().find(|one| one["part"] == name).cloned();
-        let whole = part("whole").context("no whole")?;
+        let whole = part("whole").context("no total time")?;
         ensure!(kind["kind"] == name && whole["count"] == 3, "{measured}");
-        let waited = part("waited for its turn").context("no waiting")?;
+        let waited = part("waited for its turn").context("no waiting time")?;
         ensure!(waited["max_ms"].as_f64().unwrap_or_default() > 1.0, "{measured}");
         ensure!(whole["max_ms"].as_f64() > waited["max_ms"].as_f64(), "{measured}");
     }

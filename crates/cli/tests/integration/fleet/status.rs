@@ -51,7 +51,7 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
     .await?;
     let status =
         app.expect("status", 0, &["locked has 1 session that waits", "reeve tenant activity locked"])?;
-    ensure!(!status.contains("resting"), "a suspended tenant needs no attention");
+    ensure!(!status.contains("resting"), "the status must not list a suspended tenant");
     app.expect("tenant ls --health Warning,bad", 0, &["resting", "serving: it is suspended"])?;
     // No tenant is graded `good`, because without a backup store its backups cannot be checked.
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
@@ -86,7 +86,7 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
     }
     ensure!(
         paged == ["locked", "berlin", "calm", "resting"],
-        "the pages keep the first one's order: {paged:?}"
+        "later pages must keep the order of the first request: {paged:?}"
     );
     Ok(())
 }

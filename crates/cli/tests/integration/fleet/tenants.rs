@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::pty::Terminal;
 
-/// Shorter than the client caches an answer, so a change that arrives within this time must have come by the watch.
+/// Shorter than the client's cache lifetime, so a change that arrives within this time must have come by the watch.
 const AT_ONCE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,7 +37,7 @@ pub async fn fleet(nodes: u64, schema: &Path) -> Result<Fleet> {
 /// Waits until `name` resolves to the tenant `slug`, or to no tenant if `slug` is `None`.
 async fn resolves(service: &reeve_client::Fleet, name: &str, slug: Option<&str>) -> Result<()> {
     let selector = Selector::parse(name)?;
-    until(&format!("{name} to lead to {slug:?}"), AT_ONCE, async || {
+    until(&format!("{name} to resolve to {slug:?}"), AT_ONCE, async || {
         Ok(match service.resolve(&selector).await {
             Ok(found) => (Some(found.slug()) == slug).then_some(()),
             Err(Error::Unknown(_)) => slug.is_none().then_some(()),

@@ -15,7 +15,7 @@ const FIRST: &str = "vn-1";
 const REPLAYED: &str = "SELECT count(*) FROM patient";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_url_reaches_the_primary_past_a_member_in_any_state() -> Result<()> {
+async fn a_url_reaches_the_primary_whatever_the_state_of_its_first_host() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(Fleet::builder().nodes(1).members(3));
     let fleet = fleet.start().await?;
@@ -73,7 +73,7 @@ async fn a_url_reaches_the_primary_past_a_member_in_any_state() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_url_reaches_the_primary_past_its_only_standby() -> Result<()> {
+async fn a_url_reaches_the_primary_when_the_only_standby_is_paused() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(2).start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let url = Url::from_before_a_switchover(&app).await?;
@@ -153,7 +153,7 @@ impl Url {
             ensure!(why.contains("Connection refused"), "{why}");
             Ok(())
         };
-        until("a refusal and a primary", TIMEOUT, async || {
+        until("the first host to refuse and the primary to accept", TIMEOUT, async || {
             is_refused().and_then(|()| self.write()).map(Some)
         })
         .await?;

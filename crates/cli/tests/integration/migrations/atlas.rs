@@ -1,4 +1,4 @@
-//! Atlas's folders, written and read back by Atlas itself.
+//! Pushes Atlas migration folders, and uses Atlas itself to hash them and to check the tenants' history.
 
 use std::process::Command;
 

@@ -224,7 +224,7 @@ pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
     Ok(Some(String::from_utf8(found.stdout)?.trim().to_owned()).filter(|_| found.status.success()))
 }
 
-/// Fails with all errors, so that one case does not hide the others.
+/// Combines all errors into one, so that one case does not hide the others.
 pub fn all_of(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     ensure!(failures.is_empty(), "{failures:?}");

@@ -169,7 +169,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
     let (source, primary) = (sorted.admin.json("tenant get source", 0)?, fleet.primary("vn-1").await?);
     let url = format!(
         "postgresql://ctl_agent@/{}?host={}&port={}",
-        source["id"].as_str().context("an id")?,
+        source["id"].as_str().context("no id")?,
         primary.postgres().socket_dir().display(),
         primary.postgres().port()
     );

@@ -1,4 +1,4 @@
-//! Tests the layouts of Drizzle, Diesel, Supabase and Flyway in real tenants, version names, and interactive prompts.
+//! Tests version names, interactive prompts, and the layouts of Drizzle, Diesel, Supabase and Flyway.
 
 use std::fs;
 use std::io::Write;
@@ -85,7 +85,7 @@ pub async fn flyway_has_its_configuration(fleet: &Fleet) -> Result<()> {
     app.expect("schema show stock", 0, &["search path Stock, public", "callback afterMigrate"])?;
     app.expect("tenant migrate can-tho", 0, &[])?;
 
-    // The tenant's own login finds the tables without their schema, and may only read the history.
+    // The tenant's own login finds the tables by their unqualified names, and may only read the history.
     let pool = app.pool("can-tho").await?;
     let seen =
         "SELECT (SELECT string_agg(name, ' ' ORDER BY id) FROM event) || ' ' || count(*) FROM schema_version";
@@ -157,7 +157,7 @@ fn on_terminal(app: &Channel<'_>, words: &str, answers: &str, code: i32, text: &
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    child.stdin.take().context("no keyboard")?.write_all(answers.as_bytes())?;
+    child.stdin.take().context("no standard input")?.write_all(answers.as_bytes())?;
     let output = child.wait_with_output()?;
     let screen = String::from_utf8_lossy(&output.stdout);
     ensure!(

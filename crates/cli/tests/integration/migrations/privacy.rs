@@ -72,8 +72,8 @@ async fn values_stay_on_the_host_and_the_use_of_tables_is_audited() -> Result<()
     fleet.shutdown().await
 }
 
-/// Generates random values to search for later. Of each word it remembers the lowercase ASCII core, which case folding
-/// and quoting leave unchanged.
+/// Generates random values to search for later. It records only the lowercase ASCII part of each word, because case
+/// folding and quoting leave that part unchanged.
 struct Planter {
     random: StdRng,
     planted: Vec<String>,

@@ -176,6 +176,6 @@ async fn switch_in_the_console(app: &Hospitals<'_>) -> Result<()> {
     }
     admin.changes("/tenants/hue/switch", &[], "hue", &["reeve tenant switch hue"]).await?;
     let page = admin.sees(&operation_page, 200, &["Observed pause"]).await?;
-    ensure!(!page.contains("/tenants/hue/switch"), "a finished move has a button");
+    ensure!(!page.contains("/tenants/hue/switch"), "a finished move still has the switch button");
     expect_group(app, "hue", SOURCE)
 }

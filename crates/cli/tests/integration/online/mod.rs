@@ -53,7 +53,7 @@ pub async fn wait_ready(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
         Ok((is_ready || tenants::has_ended(&found)).then_some(found))
     })
     .await?;
-    ensure!(!tenants::has_ended(&found), "it has ended: {found:?}");
+    ensure!(!tenants::has_ended(&found), "the operation ended early: {found:?}");
     Ok(found)
 }
 

@@ -18,7 +18,7 @@ const STATE: &str = "SELECT (SELECT count(*) FROM pg_replication_slots WHERE dat
     (SELECT count(*) FROM pg_publication), relreplident FROM pg_class WHERE relname = 'keyless'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_abandoned_move_is_removed_and_an_open_one_only_beyond_the_wal_limit() -> Result<()> {
+async fn a_slot_is_dropped_only_if_its_move_is_abandoned_or_exceeds_the_wal_limit() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(two_groups()).start().await?;
     let app = with_tenant(&fleet).await?;

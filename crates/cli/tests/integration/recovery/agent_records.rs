@@ -54,7 +54,10 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     ensure!(odd["heard"]["records"] == 0, "{odd}");
     let mutant = [("REEVE_MUTANT", "restore_takes_unsigned")];
     let odd = reeve_owned(&ashes, &mutant, "cluster snapshot restore", &args_for("odd", &forged))?;
-    ensure!(odd["heard"]["records"] != 0, "the mutant went unnoticed: {odd}");
+    ensure!(
+        odd["heard"]["records"] != 0,
+        "the injected bug must make the restore accept forged records: {odd}"
+    );
 
     let made = reeve_owned(&ashes, &[], "cluster snapshot restore", &args_for("new", &folder))?;
     ensure!(made["revision"].as_u64() > Some(seen), "{made}");
@@ -96,7 +99,7 @@ async fn changes_missing_from_the_last_folder_are_recovered_from_the_agents_reco
     // One follower stays down from here on. In the end, only its stale folder survives.
     let leader = fleet.leader().await?.id();
     let survivor = fleet.nodes().iter().find(|node| node.id() != leader);
-    let survivor = survivor.context("a follower")?;
+    let survivor = survivor.context("no follower")?;
     until("the follower to catch up", TIMEOUT, async || {
         let newest = recovery::newest_revision(&fleet).await?;
         Ok((recovery::revision_of(survivor).await? >= newest).then_some(()))
@@ -171,7 +174,7 @@ async fn offboard(fleet: &Fleet, tenant: &str) -> Result<()> {
 
 /// Runs `reeve-agent records export` while the agent is running, as an operator would.
 fn export(fleet: &Fleet, folder: &Path) -> Result<RecordExport> {
-    let agent = fleet.agents().first().context("an agent")?;
+    let agent = fleet.agents().first().context("no agent")?;
     let file = folder.join("vn.records");
     let ran = Command::new(reeve_local::Binaries::find()?.agent)
         .arg("--config")

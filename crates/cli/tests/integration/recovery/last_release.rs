@@ -80,7 +80,7 @@ async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
     let old = stored.audit_records("audit.jsonl")?;
     let new = stored.audit_records("new.jsonl")?;
     assert_eq!(old.len(), 62);
-    assert!(new.len() > old.len(), "the resume has no audit record");
+    assert!(new.len() > old.len(), "`tenant resume` left no audit record");
     for record in old {
         assert!(new.contains(&record), "lost or changed: {record}");
     }
@@ -246,7 +246,7 @@ impl ReleaseData {
             let report = self.reeve("cluster snapshot verify new.snapshot --root-key root.key")?;
             fs::remove_file(self.dir.path().join("new.snapshot"))?;
             let version = &report["inside"]["cluster_version"];
-            ensure!(*version == Versions::KNOWN.max, "it is at version {version}");
+            ensure!(*version == Versions::KNOWN.max, "the cluster is at version {version}");
             Ok(Some(()))
         })
         .await?;

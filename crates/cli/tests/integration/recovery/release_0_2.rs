@@ -52,7 +52,7 @@ async fn a_node_keeps_its_keys_policies_streams_and_events() -> Result<()> {
     check_keys_policies_streams_and_events(&stored, &sink).await
 }
 
-/// Checks a running node for what the archives of 0.2 and later have in common.
+/// Checks that a running node has the data that every archive from release 0.2 onwards contains.
 pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData, sink: &Sink) -> Result<()> {
     for (listing, expected) in [
         ("group config get vn-1", "8MB"),

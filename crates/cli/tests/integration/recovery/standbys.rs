@@ -80,7 +80,7 @@ async fn a_restored_registry_waits_for_a_member_that_joined_after_its_backup() -
     let _node = recovery.start_restored(&reeve(&recovery, "cluster snapshot restore", &arguments)?)?;
 
     fleet.restore_host("vn-1")?;
-    until("the wait for the new member", TIMEOUT, async || {
+    until("the registry to wait for the new member", TIMEOUT, async || {
         let status = fleet.replication("vn-1").await?;
         ensure!(status.blocker.contains("only on vn-2, which joined"), "{status:?}");
         Ok(Some(()))

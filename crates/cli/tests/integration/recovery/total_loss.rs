@@ -53,7 +53,10 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let mutant = [("REEVE_MUTANT", "restore_without_leap")];
     let odd = [vec![file.clone()], target_for("odd").owned()].concat();
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster snapshot restore", &odd)?;
-    ensure!(odd["revision"].as_u64() <= Some(seen), "the mutant went unnoticed: {odd}");
+    ensure!(
+        odd["revision"].as_u64() <= Some(seen),
+        "the injected bug must keep the revision from jumping ahead: {odd}"
+    );
 
     let first = ashes.start_restored(&made)?;
     // A watcher resumes from a revision after the snapshot. It may have seen lost changes, so it must list again.
@@ -107,7 +110,8 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     load.reach(3).await?;
     let leader = fleet.leader().await?;
     let mut others = fleet.nodes().iter().filter(|node| node.id() != leader.id());
-    let (lost, survivor) = (others.next().context("a follower")?, others.next().context("another")?);
+    let (lost, survivor) =
+        (others.next().context("no follower")?, others.next().context("no second follower")?);
 
     // Kill one follower, keep writing to the other two nodes, then kill those too.
     lost.kill9()?;
@@ -132,7 +136,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster recover", &from("odd")?)?;
     ensure!(
         odd["from_revision"].as_u64() < made["from_revision"].as_u64(),
-        "the mutant went unnoticed: {odd}"
+        "the injected bug must make the recovery lose entries: {odd}"
     );
 
     let _first = ashes.start_restored(&made)?;
@@ -204,13 +208,13 @@ async fn scheduled_backups_continue_after_a_leader_change() -> Result<()> {
         Fleet::builder().regions(no_regions).direct().node_settings(settings.parse()?).start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     let newest = || recovery::kept(backup_dir.path()).pop();
-    until("two copies, and no third", TIMEOUT, async || {
+    until("exactly two backups", TIMEOUT, async || {
         Ok((recovery::kept(backup_dir.path()).len() == 2).then_some(()))
     })
     .await?;
     fleet.leader().await?.kill9()?;
     let before = newest();
-    until("a copy by another leader", TIMEOUT, async || {
+    until("a backup by another leader", TIMEOUT, async || {
         let files = recovery::kept(backup_dir.path());
         Ok((files.last() > before.as_ref() && files.len() <= 3).then_some(()))
     })
@@ -219,7 +223,7 @@ async fn scheduled_backups_continue_after_a_leader_change() -> Result<()> {
     ensure!(output.contains("snapshot.keep"), "{output}");
     // Stop the nodes, so that none prunes the backup while it is being verified.
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
-    let file = newest().context("no copy")?;
+    let file = newest().context("no backup")?;
     let whole = reeve(
         &ashes,
         "cluster snapshot verify",

@@ -207,7 +207,10 @@ impl World {
             ensure!(browser.send(Method::POST, &url, headers, "").await?.status == 403, "{headers:?}");
         }
         ensure!(self.is_signed_in(&mut thief).await?);
-        ensure!(thief.get(&format!("{}/v1/me", self.web)).await?.status == 401, "REST takes no cookie");
+        ensure!(
+            thief.get(&format!("{}/v1/me", self.web)).await?.status == 401,
+            "the REST API accepted a cookie"
+        );
         let page = browser.send(Method::POST, &url, &[("origin", self.web.as_str())], "").await?;
         ensure!(page.location.ends_with("notice=signed-out") && browser.cookies.is_empty(), "{page:?}");
         ensure!(!self.is_signed_in(&mut thief).await?);
@@ -367,8 +370,11 @@ impl World {
         self.catch_up().await?;
         self.fleet.node(2)?.kill9()?;
         self.fleet.node(3)?.kill9()?;
-        ensure!(self.is_signed_in(&mut browser).await?, "a session needs no quorum");
-        ensure!(self.me(&self.web, text(&token["token"])).await? == 200, "a token needs no quorum");
+        ensure!(self.is_signed_in(&mut browser).await?, "a session must work without a quorum");
+        ensure!(
+            self.me(&self.web, text(&token["token"])).await? == 200,
+            "a token must work without a quorum"
+        );
         Ok(())
     }
 }

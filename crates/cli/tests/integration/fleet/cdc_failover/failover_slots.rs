@@ -56,7 +56,7 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
          AND NOT current_setting('hot_standby_feedback')::bool"
     );
     for member in fleet.members(GROUP) {
-        until("the end of copying", TIMEOUT, async || {
+        until("slot synchronization to stop", TIMEOUT, async || {
             Ok((member.postgres().ask("postgres", &is_idle).await? == "t").then_some(()))
         })
         .await?;
@@ -94,7 +94,7 @@ async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
     standbys.retain(|member| member.name() != primary.name());
     let pids = || Vec::from_iter(standbys.iter().map(|member| member.postgres().pid()));
     let before = pids();
-    until("a temporary copy", TIMEOUT, async || {
+    until("a temporary synced slot", TIMEOUT, async || {
         let temporary = format!("{SLOTS} AND temporary");
         Ok((standbys[0].postgres().ask("postgres", &temporary).await? == "1").then_some(()))
     })

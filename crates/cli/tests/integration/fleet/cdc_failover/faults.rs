@@ -55,7 +55,7 @@ async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()
     // An agent that did not wait for replication would send the row within this time.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let rows = it.consumer.replica(&it.tenant).rows("public.visit");
-    ensure!(rows.iter().all(|row| row["note"] != "unreplicated"), "it was sent early");
+    ensure!(rows.iter().all(|row| row["note"] != "unreplicated"), "the row was sent before a standby had it");
     fleet.set_replication_links(ProxyMode::Pass);
     it.converge().await
 }

@@ -1,4 +1,4 @@
-//! Members that run with too low a `wal_level`: those of a group from release 0.2, and a standby that overrides it.
+//! Tests streams when `wal_level` is too low: in a group from release 0.2, and on a standby that overrides it.
 
 use anyhow::{Result, ensure};
 use reeve_local::until;
@@ -10,7 +10,7 @@ use crate::migrations::fixture::TIMEOUT;
 const PENDING: &str = "SELECT count(*) FROM pg_settings WHERE pending_restart";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator() -> Result<()> {
+async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_release_0_2() -> Result<()> {
     let mut fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::without_stream(&fleet, &["vn"]).await?;
     fleet.wait_replicated(GROUP).await?;
@@ -26,7 +26,7 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     let create = format!("cdc create hue --region vn --to {}", it.consumer.url());
     it.app.expect(&format!("{create} --tables nothing"), 4, &[])?;
     let postgres = fleet.primary(GROUP).await?.postgres();
-    ensure!(postgres.ask("postgres", PENDING).await? == "0", "a refused stream asks for a restart");
+    ensure!(postgres.ask("postgres", PENDING).await? == "0", "a refused stream left a restart pending");
     it.app.expect(&create, 0, &["reeve group restart vn-1"])?;
     let waits = |found: &serde_json::Value| found["state"] == "awaiting_restart";
     it.app.eventually("cdc status hue", waits).await?;

@@ -54,7 +54,7 @@ fn check(ran: Output, code: i32, texts: &[&str]) -> Result<String> {
     let joined = output.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
         ran.status.code() == Some(code) && texts.iter().all(|text| joined.contains(text)),
-        "it ended with {}; expected {code} and {texts:?}:\n{output}",
+        "`rollout exec` exited with {}; expected {code} and {texts:?}:\n{output}",
         ran.status
     );
     Ok(joined)

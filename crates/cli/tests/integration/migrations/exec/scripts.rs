@@ -72,7 +72,10 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     app.expect_sql("a-vn", logins, "0").await?;
 
     let passwords = fs::read_to_string(passwords)?;
-    ensure!(passwords.lines().count() == 4, "the template, b-eu twice, and a-vn");
+    ensure!(
+        passwords.lines().count() == 4,
+        "expected one run for the template, two for b-eu and one for a-vn"
+    );
     let mut secrets = leak_scan::Secrets::default();
     for (index, password) in passwords.lines().enumerate() {
         ensure!(!output.contains(password));

@@ -74,7 +74,7 @@ UNION ALL SELECT 'large object', oid::bigint, md5(lo_get(oid)) FROM pg_largeobje
 ORDER BY 1, 2"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_off() -> Result<()> {
+async fn everything_arrives_under_load_and_a_long_transaction_aborts_a_switch_attempt() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let builder = two_groups().agent_settings(toml::from_str("isolation.probe_every_s = 2")?);
     let fleet = failpoints.enable(builder).start().await?;
@@ -95,7 +95,7 @@ async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_o
         failpoints.reached().await?;
         let mut long = app.long_transaction("hue").await?;
         failpoints.release()?;
-        wait_for(&app, &id, "an attempt that is called off", |progress| {
+        wait_for(&app, &id, "an aborted switch attempt", |progress| {
             is_ready(progress)
                 && progress.switch_attempts > 0
                 && progress.waiting_for.contains("a transaction of t_")
@@ -195,7 +195,8 @@ async fn with_tenant<'a>(fleet: &'a Fleet, flags: &str) -> Result<Channel<'a>> {
     Ok(app)
 }
 
-/// Starts a move, and returns its id. Lets [`WRITE`] truncate only after the move's dump, which would block `TRUNCATE`.
+/// Starts a move, and returns its id. [`WRITE`] starts to truncate only after the move has taken its dump, because
+/// the dump would block `TRUNCATE`.
 async fn start(app: &Channel<'_>, failpoints: &Failpoints, flags: &str) -> Result<String> {
     let pool = app.pool("hue").await?;
     sqlx::query("DELETE FROM truncating").execute(&pool).await?;
@@ -228,7 +229,7 @@ async fn wait_for(
         Ok(Some(found))
     })
     .await?;
-    ensure!(!tenants::has_ended(&found), "it has ended: {found:?}");
+    ensure!(!tenants::has_ended(&found), "the move ended early: {found:?}");
     Ok(())
 }
 

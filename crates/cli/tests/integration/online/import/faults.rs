@@ -70,7 +70,7 @@ async fn leftovers_are_removed_only_after_a_kill(app: &Channel<'_>, old: &OldSer
         running.signal(Signal::KILL)?;
         let ended = tenants::ended(app.fleet.api(), &id, TIMEOUT).await?;
         ensure!(ended.state() == State::Undone && ended.reason == "IMPORT_INTERRUPTED", "{ended:?}");
-        until("the end of the slot", TIMEOUT, async || Ok((old.leftovers()? == "1|1|0").then_some(())))
+        until("the slot to be dropped", TIMEOUT, async || Ok((old.leftovers()? == "1|1|0").then_some(())))
             .await?;
         if is_next_run {
             let next = Running::start(&mut import(app, "acme", &old.url(), ""))?;

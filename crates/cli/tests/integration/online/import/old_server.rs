@@ -79,7 +79,7 @@ impl OldServer {
         Ok(OldServer { folder, bin: bin.to_owned(), run_as, port: reeve_local::free_ports(1)?[0] })
     }
 
-    /// Starts or restarts it with these lines of configuration.
+    /// Starts or restarts the server with these lines of configuration.
     pub fn run(&self, settings: &str) -> Result<()> {
         let (folder, port) = (self.folder().display(), self.port);
         let own = format!(

@@ -18,7 +18,7 @@ use crate::online::TIMEOUT;
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgresql_13_in_latin1_with_md5_and_a_password_file() -> Result<()> {
+async fn a_latin1_database_is_imported_from_postgresql_13_with_md5_and_a_password_file() -> Result<()> {
     let Some(bin) = conda(&["postgres-13", "postgresql=13"])? else {
         return Ok(reeve_support::skip("install micromamba, to get PostgreSQL 13")?);
     };
@@ -45,7 +45,7 @@ async fn postgresql_13_in_latin1_with_md5_and_a_password_file() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_returns() -> Result<()> {
+async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let app = channel(&fleet).await?;
     let old = OldServer::start(LOGICAL)?;
@@ -76,7 +76,7 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_returns() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_verified_tls_and_with_a_truncate_just_as_the_dump_begins() -> Result<()> {
+async fn an_import_over_verified_tls_survives_a_truncate_just_as_the_dump_begins() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let app = channel(&fleet).await?;
     let old = OldServer::start(LOGICAL)?;

@@ -122,7 +122,7 @@ impl Show for Logins {
 impl Show for Revoked {
     fn page(&self) -> Page {
         Page::from(format!(
-            "login {} is revoked; each member ends its sessions when it learns of that",
+            "login {} is revoked; its sessions end as the revocation reaches each member",
             self.revoked
         ))
     }

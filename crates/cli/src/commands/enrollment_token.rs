@@ -148,7 +148,8 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     });
     session.api()?.identities().revoke_enrollment_token(request).await?;
-    session.say("replicas that have enrolled keep their access; `reeve principal revoke` ends it");
+    session
+        .say("replicas that have enrolled keep their access; `reeve principal revoke` removes that access");
     args.trial.print(session, format!("token {id} would be revoked"), Revoked { id })
 }
 

@@ -122,7 +122,7 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
     if Path::new(&name).file_name().is_none_or(|last| last != name.as_str()) {
         return Err(Failure::usage(
             format!("{name:?} cannot name a context"),
-            "it must also be a folder's name",
+            "a context's name must also be a valid folder name",
         ));
     }
     let dir = path.with_file_name(&name);
@@ -131,7 +131,10 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
     let has_files = cert.exists() || key.exists() || ca.exists();
     if (has_files && !is_from_login(&cert)) || replaced.is_some_and(|context| !is_from_login(&context.cert)) {
         let what = format!("context {name} was not replaced");
-        let why = format!("it, or {}, holds an identity that is not from `reeve login`", dir.display());
+        let why = format!(
+            "the context or the folder {} holds an identity that is not from `reeve login`",
+            dir.display()
+        );
         return Err(Failure::usage(what, why).fix("choose another --name"));
     }
     let known: Option<&Context> = replaced.or(current.as_ref().map(|(_, context)| context));

@@ -255,7 +255,7 @@ impl Backup {
         match self.state.as_str() {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
             "verified" if !self.drill_time.is_empty() => "restored in a drill",
-            "verified" => "read back",
+            "verified" => "verified",
             "no_key" => "no key",
             other => other,
         }
@@ -270,7 +270,7 @@ impl Show for Backup {
             ("kind", self.kind.clone()),
             ("state", self.checked()),
             ("data as of", self.data_time.clone()),
-            ("last read back", self.verify_time.clone()),
+            ("last verified", self.verify_time.clone()),
             ("restored in a drill", self.drill_time.clone()),
             ("failed to load", self.load_failure_time.clone()),
             ("store", self.store.clone()),
@@ -316,8 +316,8 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// If a WAL archive is no longer written, the times after its last status report. Only a restore can show whether
-    /// the archive covers these times.
+    /// For a WAL archive that is no longer written: the times after its last status report. Only a restore can show
+    /// whether the archive covers these times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty if it does.
@@ -445,7 +445,7 @@ impl Show for Summary {
             ("store", self.store.clone()),
             ("policy", policy),
             ("next backup", to_the_second(&self.next_time)),
-            ("any second", self.window.as_ref().map(|window| window.text.clone()).unwrap_or_default()),
+            ("restorable times", self.window.as_ref().map(|window| window.text.clone()).unwrap_or_default()),
             ("last drill", self.last_drill.as_ref().map(drill).or(never).unwrap_or_default()),
             ("replaced", replaced.collect::<Vec<_>>().join("\n")),
             ("backup error", self.backup_error.clone()),

@@ -16,7 +16,10 @@ pub(crate) fn describe(window: &RestoreWindow) -> String {
     }
     let unconfirmed: Vec<String> = window.unconfirmed_ranges.iter().map(|range| show(range, false)).collect();
     if !unconfirmed.is_empty() {
-        text += &format!("; not checked, but a restore will try: {}", unconfirmed.join(", and "));
+        text += &format!(
+            "; a restore may also succeed for these unconfirmed times: {}",
+            unconfirmed.join(", and ")
+        );
     }
     text
 }
@@ -52,7 +55,8 @@ mod tests {
         window.unconfirmed_ranges.push(range(20, 30));
         assert_eq!(
             describe(&window),
-            "none (it is fenced); not checked, but a restore will try: 1970-01-01T00:00:21Z to 1970-01-01T00:00:30Z"
+            "none (it is fenced); a restore may also succeed for these unconfirmed times: \
+             1970-01-01T00:00:21Z to 1970-01-01T00:00:30Z"
         );
     }
 }

@@ -255,7 +255,7 @@ mod tests {
         let span = |connections| Span { connections, seconds: 1, warm_up: Duration::ZERO };
         assert_eq!(span(None).connections(3, 64), 3);
         assert_eq!(span(None).connections(3, 1_000), 10);
-        assert_eq!(span(Some(1)).connections(3, 1_000), 1, "as asked");
+        assert_eq!(span(Some(1)).connections(3, 1_000), 1, "an explicit count overrides the default");
         assert!(at_least_one("0").is_err() && at_least_one("x").is_err());
     }
 }

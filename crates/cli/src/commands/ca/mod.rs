@@ -92,7 +92,7 @@ pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
             rotate(Step::Start, args, "a new root would be created and trusted", session).await
         }
         Verb::Rotate(Rotate::Switch(args)) => {
-            rotate(Step::Switch, args, "the new root would issue", session).await
+            rotate(Step::Switch, args, "the new root would issue certificates", session).await
         }
         Verb::Rotate(Rotate::Finish(args)) => {
             rotate(Step::Finish, args, "the old root would be dropped", session).await
@@ -119,7 +119,7 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
             // Both the CA's key and the key that encrypts all secrets are in files named root.key. Do not upload the
             // latter by mistake.
             if !text.contains("PRIVATE KEY-----") {
-                let fix = "use root.key in the folder ca, not the one next to that folder";
+                let fix = "use root.key in the `ca` folder, not the one next to that folder";
                 return Err(unusable("it holds no PEM private key".to_owned()).fix(fix));
             }
             text
@@ -158,7 +158,7 @@ async fn print(ca: Option<v1::Ca>, would: &str, trial: DryRunArgs, session: &Ses
     }
     if let Err(failure) = session.follow_ca().await {
         session.say(&format!(
-            "warning: your own certificate was not updated, which `reeve ca sync` retries: {}",
+            "warning: your own certificate was not updated (run `reeve ca sync` to retry): {}",
             failure.why
         ));
     }

@@ -138,7 +138,8 @@ async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     }
     match remove(session, id, reeve_client::request_id(), false).await {
         Err(failure) if failure.reason != Some(ErrorReason::StreamNotFound) => {
-            let what = format!("a tenant cannot be streamed, and stream {id} still sends the others");
+            let what =
+                format!("a tenant cannot be streamed, and stream {id} still sends the other tenants' rows");
             Failure::new(Exit::Conflict, what, why).fix(format!("reeve cdc rm {id}"))
         }
         _ => {

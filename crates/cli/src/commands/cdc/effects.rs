@@ -120,7 +120,8 @@ async fn restart(session: &Session, group: &str) -> Option<String> {
     let levels = wal_levels(session, group).await.unwrap_or_default();
     if levels.iter().flatten().any(|level| level != "logical") {
         return Some(format!(
-            "group {group} lacks wal_level = logical, so they would send nothing until `reeve group restart {group}`"
+            "group {group} lacks wal_level = logical, so streams there would send nothing until you run \
+             `reeve group restart {group}`"
         ));
     }
     let target = if group.is_empty() { "the target group" } else { group };

@@ -119,9 +119,9 @@ impl Stream {
 
     fn edit(&self) -> String {
         match (self.edit_pending, self.edit_error.as_str()) {
-            (true, _) => "one waits for the agent's check of its tables".to_owned(),
+            (true, _) => "pending until the agent has checked the tables".to_owned(),
             (false, "") => String::new(),
-            (false, why) => format!("one did not take effect: {why}"),
+            (false, why) => format!("the last edit did not take effect: {why}"),
         }
     }
 
@@ -230,9 +230,6 @@ impl Show for WithSecret {
 
 impl Show for Removed {
     fn page(&self) -> Page {
-        Page::from(format!(
-            "stream {} is removed; its agent stops it and drops its slot when it learns of that",
-            self.removed
-        ))
+        Page::from(format!("stream {} is removed; its agent will stop it and drop its slot", self.removed))
     }
 }

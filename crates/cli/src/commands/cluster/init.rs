@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_advertised_and_an_address_is_bound() {
+    fn the_listen_address_defaults_from_the_advertised_address() {
         assert_eq!(listen(None, "10.0.0.7:7400"), "10.0.0.7:7400");
         assert_eq!(listen(None, "localhost:7400"), "127.0.0.1:7400");
         assert_eq!(listen(None, "n1.example:7400"), "0.0.0.0:7400");

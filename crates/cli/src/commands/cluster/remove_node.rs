@@ -84,7 +84,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
 fn meaning(picture: &ClusterView, id: u64) -> Result<String, Failure> {
     let Some(node) = picture.best.nodes.iter().find(|node| node.id == id) else {
         let failure = Failure::new(Exit::NotFound, format!("there is no node {id}"), "");
-        return Err(failure.fix("`reeve cluster members` shows them"));
+        return Err(failure.fix("`reeve cluster members` lists the nodes"));
     };
     let now = picture.voters().count();
     let bears = |voters: usize| voters.saturating_sub(1) / 2;

@@ -236,7 +236,7 @@ fn each_problem_raises_only_its_own_alarms() {
             response.freshness.as_mut().unwrap().revision = 39;
         }
     };
-    assert_eq!(kinds(&picture(behind, &[])), [], "another revision has another hash");
+    assert_eq!(kinds(&picture(behind, &[])), [], "hashes at different revisions must not be compared");
 }
 
 #[test]

@@ -113,8 +113,8 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// During an election or a switch to another group, fills in the last known primary. The tenant then stays in the
-/// connection file, from whose list of hosts libpq can find the next primary.
+/// During an election or a switch to another group, fills in the last known primary. This keeps the tenant in the
+/// connection file, so that libpq can find the next primary among the hosts listed there.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());

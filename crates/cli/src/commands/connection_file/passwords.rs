@@ -47,8 +47,8 @@ impl Passwords {
         Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
-    /// Returns a resolution and its password. The resolution is `of` if the password for `of` has been fetched.
-    /// Otherwise it is the tenant's previous resolution.
+    /// Returns a password and the resolution that it belongs to: the given resolution if its password has been fetched,
+    /// and otherwise the tenant's previous resolution.
     pub fn fitting<'a>(&'a self, of: &'a v1::Resolution) -> Option<(&'a v1::Resolution, &'a str)> {
         let held = self.held.get(&of.tenant_id)?;
         let fitting = if held.fits(of) { of } else { &held.of };
@@ -113,8 +113,8 @@ impl Passwords {
         }
     }
 
-    /// Tells the registry that the file's passwords are no longer in use, by acknowledging the version after each.
-    /// Errors are ignored: the next rotation then only has to wait for its grace period.
+    /// Tells the registry that the file's passwords are no longer in use, by acknowledging each tenant's next version.
+    /// Errors are ignored: at worst, the next rotation waits for its whole grace period.
     pub async fn release(&self, api: &Api, session: &Session) {
         let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
             let request = v1::AcknowledgeCredentialRequest {

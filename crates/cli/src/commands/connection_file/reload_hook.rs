@@ -133,7 +133,7 @@ mod tests {
         then.owe(now);
         assert!(!then.is_settled());
         assert_eq!(ended(&mut then, now).await.as_deref(), Some("exit status: 3"));
-        assert_eq!(then.poll(now).await, None, "it pauses");
+        assert_eq!(then.poll(now).await, None, "the retry must wait for the pause");
         assert!(!then.is_settled() && then.running.is_none());
         std::fs::write(&is_ready, "").unwrap();
         let later = now + Duration::from_secs(2);

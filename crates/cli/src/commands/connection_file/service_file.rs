@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_this_and_the_last_release_are_recognised_until_they_are_edited() {
+    fn files_written_by_this_or_the_previous_release_are_recognised_until_they_are_edited() {
         let last_ini =
             ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:
 ;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/reeve.ini.crt\n

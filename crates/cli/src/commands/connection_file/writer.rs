@@ -34,7 +34,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
-/// How often to try to get every password for the first write. After that, tenants without a password are left out.
+/// How many times to try to get every password for the first write. After that, tenants without one are left out.
 const LISTS_MAX: u32 = 10;
 /// How long the first write waits for a tenant that is switching to another group.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);

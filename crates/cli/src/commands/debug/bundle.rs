@@ -25,7 +25,7 @@ Left out on purpose:
   tenants: their names, domains, databases and credentials (their number is in status.json)
   operations, and the audit log (`reeve audit export` gives it to an auditor)
   the nodes' logs, which are on their machines
-Addresses of nodes and of PostgreSQL instances are in it.
+The bundle does include the addresses of nodes and of PostgreSQL instances.
 ";
 
 /// Save the registry's status to one file for support, without keys, secrets or tenant details

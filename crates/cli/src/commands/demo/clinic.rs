@@ -51,7 +51,7 @@ pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &R
     Ok(())
 }
 
-/// Records a visit, and checks that the hospital's latest visits include it and none of another hospital.
+/// Records a visit, and checks that the hospital's latest visits include it and all belong to that hospital.
 async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     let number = format!("{}-W{n:05}", hospital.mark());
     clinic.add_visit(&hospital.domain, &number).await?;

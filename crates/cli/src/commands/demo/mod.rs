@@ -126,8 +126,8 @@ impl Demo {
         if self.schema.is_some() {
             self.tables().await.context("listing the tables")?;
         } else {
-            self.patients().await.context("patients of all hospitals")?;
-            self.clinic().await.context("the web service")?;
+            self.patients().await.context("writing and counting the patients")?;
+            self.clinic().await.context("testing the web service")?;
         }
         self.storm().await.context("killing the leader")?;
         self.trouble().await.context("injecting failures")?;
@@ -138,8 +138,8 @@ impl Demo {
             self.billing().await.context("streaming visits to billing")?;
             self.move_hospital().await.context("moving a hospital")?;
         }
-        self.failover().await.context("the loss of a primary's host")?;
-        self.chain().await.context("the audit chain")
+        self.failover().await.context("simulating the loss of a primary's host")?;
+        self.chain().await.context("verifying the audit log")
     }
 
     fn channel(&self) -> &str {

@@ -94,7 +94,7 @@ async fn check(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()>
     let wanted = (i64::try_from(count)?, i64::try_from(count * VISITS_PER_PATIENT)?);
     ensure!(
         (patients, visits) == wanted && (strangers, odd) == (0, 0),
-        "{}: {patients} patients and {visits} encounters, {strangers} and {odd} of them not its own",
+        "{} has {patients} patients ({strangers} foreign) and {visits} encounters ({odd} foreign)",
         hospital.slug
     );
     Ok(())

@@ -28,7 +28,12 @@ impl Demo {
             say(names.join(", "));
         }
         for (hospital, tables) in self.hospitals.iter().zip(&lists) {
-            ensure!(tables == first, "{} has other tables: {}", hospital.slug, tables.join(", "));
+            ensure!(
+                tables == first,
+                "{} has different tables from the first hospital: {}",
+                hospital.slug,
+                tables.join(", ")
+            );
         }
         let count = format!("{} in each of {} hospitals", first.len(), lists.len());
         self.show.row("tables", count);

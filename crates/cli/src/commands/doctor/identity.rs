@@ -24,7 +24,7 @@ const KEY: &str = "the key can be read";
 const KEY_MODE: &str = "only you can read the key";
 const MATCH: &str = "the certificate, key and root certificate match";
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate gets a warning when less than this is left, or less than half its lifetime if that is shorter.
+/// A certificate gets a warning when its remaining time is below both this and half of its lifetime.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
 const ROOT_SOON: Duration = Duration::from_secs(90 * 86_400);
 

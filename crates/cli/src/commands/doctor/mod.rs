@@ -37,7 +37,7 @@ pub enum Level {
     Note,
     Warning,
     Failure,
-    /// A check that it depends on has failed.
+    /// Not run, because a check that it depends on has failed.
     Skipped,
 }
 

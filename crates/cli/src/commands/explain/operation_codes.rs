@@ -6,7 +6,8 @@ use super::operation::Row;
 pub(super) const CODES: &[Row] = &[
     (
         "PREEMPTED",
-        "A scheduled backup, drill or expiry, or maintenance, was stopped because another operation needed the tenant's database.",
+        "Maintenance or a scheduled backup, drill or expiry was stopped because another operation needed the \
+         tenant's database.",
         "Nothing: it starts again by itself.",
     ),
     (
@@ -24,15 +25,15 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "COPY_INCOMPLETE",
-        "The target refused to use a copy that lacks the source's last changes, as after a failover there, or could \
-         not fill one of its materialized views.",
+        "The copy on the target lacks the source's last changes, for example after a failover of the target. \
+         Or the target could not fill one of the copy's materialized views.",
         "Start the move or the import again. If the message names a view, check that it can be refreshed on the source.",
     ),
     (
         "WAL_ARCHIVE",
         "pgBackRest could not read the group's base backups or WAL from the store.",
-        "The message has its error. Check the store, and the alert WalArchiveStalled. `reeve restore --backup` does \
-         not need the WAL archive.",
+        "The message has pgBackRest's error. Check the store, and the alert WalArchiveStalled. `reeve \
+         restore --backup` does not need the WAL archive.",
     ),
     (
         "WAL_MISSING",
@@ -46,21 +47,22 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "NOT_IN_ARCHIVE",
-        "The tenant came to its group so shortly before the group was lost that the WAL archive has no complete \
-         database of it.",
-        "`reeve group recover` uses its last backup instead, if it has one and no --time was given. Otherwise give it \
-         up with `reeve tenant delete --no-backup`, and create it again.",
+        "The group was lost so soon after the tenant arrived that the WAL archive has no complete copy of \
+         the tenant's database.",
+        "`reeve group recover` uses its last backup instead, if it has one and no --time was given. \
+         Otherwise delete the tenant with `reeve tenant delete --no-backup`, and create it again.",
     ),
     (
         "IMPORT_INTERRUPTED",
         "`reeve tenant import --follow` failed, was stopped or lost its connection before the switch.",
-        "Its output says why. Run it again. If it was killed, first check whether it had printed that it closes the \
-         source, and then run the statement that it printed.",
+        "Its output says why. Run it again. If it was killed after it announced that it was closing the \
+         source, first run the statement that it printed.",
     ),
     (
         "WRITTEN_DURING_MOVE",
         "The tenant changed a sequence, or one of its functions created a table, while the move copied its database.",
-        "The tenant stays where it was, with that change. Move it again while the service or function does not run.",
+        "The tenant stays where it was, with that change. Move it again while the service or function that \
+         made the change is not running.",
     ),
     (
         "SERVER_NOT_EMPTY",
@@ -117,7 +119,8 @@ pub(super) const CODES: &[Row] = &[
         "SCHEMA_DRIFT",
         "The migrations recorded in the tenant's database differ from the channel's: the channel lacks one, or \
          its file changed after it was applied.",
-        "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has another text.",
+        "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has a \
+         different version of the file.",
     ),
     (
         "MAINTENANCE_INCOMPLETE",
@@ -202,14 +205,15 @@ pub(super) const CODES: &[Row] = &[
         "The loaded database is not the same as its source: an object or some rows could not be loaded, a \
          constraint no longer holds, or a definition or a row hash differs. It was dropped, and no \
          database was replaced.",
-        "The message names the differences, and PostgreSQL's log has the details. Correct them in the \
-         source, or for a masked copy in the rules. Or repeat the command with `--accept-differences` to get \
-         everything else.",
+        "The message names the differences, and PostgreSQL's log has the details. Correct them in the source \
+         or, for a masked copy, in the masking rules. Or repeat the command with `--accept-differences` to \
+         get everything else.",
     ),
     (
         "MASK_RULES",
-        "The masking rules do not fit the data: a column has no rule, a rule names a column that does not exist, or \
-         it cannot give values that the column's type or keys allow. No copy or dump was made.",
+        "The masking rules do not fit the data: a column has no rule, a rule names a column that does not \
+         exist, or a rule cannot produce values that the column's type or keys allow. No copy or dump was \
+         made.",
         "Correct the rules that the message names. `reeve mask check TENANT RULES` lists every problem, and \
          `reeve mask init TENANT -` suggests a rule for each column.",
     ),
@@ -241,9 +245,10 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SCHEMA_UNKNOWN",
-        "The imported database has no migration history, or one with a migration that failed or that its channel lacks.",
-        "Push the migrations that it has, or resolve the failed one with its tool. If it has exactly the channel's \
-         versions up to some version, name that version with `--schema-version`.",
+        "The imported database has no migration history, or its history includes a migration that failed or \
+         is missing from the channel.",
+        "Push the database's migrations, or resolve the failed one with your migration tool. If the database \
+         has exactly the channel's versions up to some version, name that version with `--schema-version`.",
     ),
     (
         "DATA_DIR",
@@ -399,7 +404,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "LEFTOVER",
         "After a deletion, a database, role or access rule of the tenant is still there.",
-        "Remove what the message names, if retries do not.",
+        "If retries do not remove what the message names, remove it by hand.",
     ),
     (
         "SESSIONS",
@@ -438,7 +443,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SHARED",
-        "The agent tried something on an external server that is only for its own one.",
+        "The agent tried something on an external server that is only for a server that Reeve manages.",
         "Report it as a bug, with the agent's log.",
     ),
     (
@@ -454,36 +459,39 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "PAUSE_TOO_LONG",
-        "The pause of a move or an import is expected to be longer than --max-pause, or was in three attempts.",
+        "The pause of a move or an import is expected to be longer than --max-pause, or it exceeded that \
+         limit in three attempts.",
         "The message has the estimate, and any obstacle to an online move. Remove the obstacle, or raise the limit.",
     ),
     (
         "ONLINE_NOT_POSSIBLE",
-        "A move of `reeve rebalance`, or one with --online-only or --switch manual, was not begun, because it cannot be online.",
+        "The move was not started, because it cannot be done online. `reeve rebalance`, --online-only and \
+         --switch manual all require an online move.",
         "Remove the obstacle that the message names, or move the tenant offline with `reeve tenant move --offline`.",
     ),
     (
         "SWITCH_FAILED",
-        "The target of an online move showed no progress for 15 s during the pause, or changed its primary. The move \
-         was undone, and the tenant works where it was.",
+        "The target of an online move showed no progress for 15 s during the pause, or changed its primary. \
+         The move was undone, and the tenant keeps serving from its source.",
         "Check the target with `reeve group get`, and move the tenant again.",
     ),
     (
         "MOVE_GAP",
-        "The copy of an online move or import cannot become complete: the source failed over or lost its replication \
-         slot. The tenant works where it was.",
+        "The copy of an online move or import cannot become complete: the source failed over or lost its \
+         replication slot. The tenant keeps serving from its source.",
         "Start again. If the slot held too much WAL, first raise `max_slot_wal_keep_size` on the source, or free disk \
          space there.",
     ),
     (
         "SCHEMA_CHANGED_DURING_MOVE",
-        "DDL ran in the source during an online move or import, and the copy does not have it. The tenant works where \
-         it was.",
+        "DDL ran in the source during an online move or import, and the copy does not have it. The tenant \
+         keeps serving from its source.",
         "Pause whatever runs DDL, such as a job that creates partitions, and start again. Or move with `--offline`.",
     ),
     (
         "COPY_DIFFERS",
-        "The copy of an online move or import differs from its source. The tenant works where it was.",
+        "The copy of an online move or import differs from its source. The tenant keeps serving from its \
+         source.",
         "The message names the objects. Correct them and start again, copy offline, or add `--accept-differences`.",
     ),
     (
@@ -514,7 +522,8 @@ pub(super) const CODES: &[Row] = &[
     (
         "TENANT_LOST",
         "An external server lacks a tenant that is placed on it, as after a failover to a replica that was behind.",
-        "Restore a backup, or run `reeve tenant move-back` if it had just arrived. A tenant without either can be deleted with --no-backup.",
+        "Restore a backup, or run `reeve tenant move-back` if the tenant had just been moved there. If \
+         neither is possible, delete the tenant with --no-backup.",
     ),
     (
         "RESTORE_LOST",
@@ -558,7 +567,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "KNOCK",
-        "PostgreSQL did not answer, or closed, a test connection to its network port.",
+        "A test connection to PostgreSQL's network port got no answer, or was closed.",
         "Check that the agent can reach the address in `postgres.listen`, and read PostgreSQL's log.",
     ),
     (
@@ -626,7 +635,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "INTEGRITY_CHECK",
         "An integrity check could not finish, so the database is not checked. The agent tries again.",
-        "`reeve integrity status` shows why, and the runbook IntegrityCheckOverdue what to do.",
+        "`reeve integrity status` shows why. The runbook IntegrityCheckOverdue says what to do.",
     ),
     (
         "REBUILD",
@@ -702,7 +711,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "PROTOCOL",
-        "PostgreSQL sent a change stream a message that the agent cannot read.",
+        "The agent cannot read a message that PostgreSQL sent for a change stream.",
         "Run `reeve cdc resnapshot`. If it happens again, report it with `reeve debug bundle`.",
     ),
 ];

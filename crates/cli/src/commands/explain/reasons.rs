@@ -159,9 +159,9 @@ const TENANTS: &[(R, &str)] = &[
     (R::AlreadyExists, "A resource with this name already exists. Use it, or choose another name."),
     (
         R::NoCapacity,
-        "No group in the home region (metadata `region`) is ready, not silent, unfenced and has capacity \
-         for this class of tenant. The message gives the reason for each group. Fix that, or add an agent \
-         in the region.",
+        "No group in the home region (metadata `region`) can take this class of tenant. A group must be \
+         ready, responsive and unfenced, and must have capacity. The message gives the reason for each \
+         group. Fix that, or add an agent in the region.",
     ),
     (R::RegionUnknown, "No region has this name. `GroupService.ListRegions` shows them."),
     (
@@ -178,24 +178,24 @@ const TENANTS: &[(R, &str)] = &[
     (R::WebhookNotFound, "There is no webhook of this name. `reeve webhook ls` lists them."),
     (
         R::AlertNotFound,
-        "No open alert has this id, nor any of the last 500 resolved ones. `reeve alert ls --all` lists \
-         them.",
+        "This id matches neither an open alert nor one of the last 500 resolved alerts. `reeve alert ls \
+         --all` lists them.",
     ),
     (
         R::SchemaNotFound,
-        "The registry does not store this schema channel, or a chunk of its files. A channel that is only \
-         a folder on agents has no files here. `reeve schema ls` shows the channels; `reeve schema push` \
-         stores one.",
+        "The registry does not store this schema channel, or a chunk of its files. The registry has no files \
+         for a channel that exists only as a folder on the agents. `reeve schema ls` shows the channels; \
+         `reeve schema push` stores one.",
     ),
     (
         R::StreamNotFound,
         "No change stream has this id. A stream is removed with its tenant, and when an agent refuses its \
-         tables at creation. `reeve cdc ls` lists them.",
+         tables at creation. `reeve cdc ls` lists the streams.",
     ),
     (
         R::MaintenanceNotFound,
-        "No maintenance run has this id, or it has a tenant that you may not see. The registry keeps the open runs \
-         and the last 50 that ended; `reeve maintain ls` lists them.",
+        "The maintenance run does not exist, or includes a tenant that you may not see. The registry keeps \
+         the open runs and the last 50 that ended; `reeve maintain ls` lists them.",
     ),
     (
         R::RolloutNotFound,
@@ -214,8 +214,9 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::AgentTooOld,
-        "The operation needs a step that the agent named in the message does not support. Nothing was started. \
-         Upgrade that agent. To delete a tenant before that, use `reeve tenant delete --no-backup`.",
+        "The operation needs a step that the agent named in the message does not support. Nothing was \
+         started. Upgrade that agent. To delete a tenant without upgrading, use `reeve tenant delete \
+         --no-backup`.",
     ),
 ];
 

@@ -122,7 +122,8 @@ pub(super) const SQLSTATES: &[Row] = &[
     ),
     (
         "53400",
-        "configuration_limit_exceeded: the database has reached its size quota, or a statement its `temp_file_limit`.",
+        "configuration_limit_exceeded: the database has reached its size quota, or a statement has exceeded \
+         `temp_file_limit`.",
         "`reeve top --sort size` shows a blocked tenant. Raise its quota with `reeve tenant set TENANT --quota SIZE`.",
     ),
     (

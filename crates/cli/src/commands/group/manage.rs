@@ -201,7 +201,7 @@ fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure 
         }
         (Some(ErrorReason::BadField), Some("group")) if failure.what.contains(HAS_NO_STANDBY) => {
             format!(
-                "add one with `reeve cluster join-token --role agent --name NAME --region REGION --group {group}`"
+                "add a standby with `reeve cluster join-token --role agent --name NAME --region REGION --group {group}`"
             )
         }
         (Some(ErrorReason::BadField), Some("group" | "to" | "member")) => {

@@ -164,7 +164,8 @@ fn review_risk(
     session.complain(&format!(
         "warning: lag is measured against the last report of {old}, which may have accepted more writes since.\n\
          warning: if {old} has no standby in its quorum and is only cut off, it keeps accepting writes until it reaches \
-         the registry, and a failover loses those. Make sure that it is off, or that no client can reach it."
+         the registry, and a failover loses those writes. Make sure that it is shut down, or that \
+         no client can reach it."
     ));
     let Some(warning) = warning else {
         return Ok(());
@@ -209,7 +210,8 @@ fn verdict(
             let what = format!("{new} became the primary of {group}, not {wanted}");
             let why =
                 format!("{wanted} was not known to have every acknowledged commit, or its promotion failed");
-            let fix = format!("once it streams, run `reeve group switchover {group} --to {wanted}`");
+            let fix =
+                format!("once {wanted} is streaming, run `reeve group switchover {group} --to {wanted}`");
             Err(Failure::new(Exit::Conflict, what, why).fix(fix))
         }
         None => Ok(()),

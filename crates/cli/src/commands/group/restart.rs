@@ -36,7 +36,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     let is_rolling = before.members.len() > 1;
     let mut statuses = answer.members.iter().filter_map(|member| member.status.as_ref());
     let order = if statuses.any(|status| status.lowers_limits) {
-        ": the primary first, which lowers a limit, then the standbys one at a time"
+        ": the primary first, because a limit is being lowered, then the standbys one at a time"
     } else if is_rolling {
         ": the standbys one at a time, then the primary by a switchover"
     } else {

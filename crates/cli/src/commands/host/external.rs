@@ -142,7 +142,7 @@ impl ExternalArgs {
                 Ok(("password_file", path.into()))
             }
             (Some(_), ..) => Err(unusable("--password-file", "it is not the absolute path of a file").fix(
-                "give the path that the file has on the agent's machine; the agent reads it again and again",
+                "give the path that the file has on the agent's machine; the agent rereads it while it runs",
             )),
             (_, Some(name), _) if is_variable(name) => Ok(("password_env", name.into())),
             (_, Some(_), _) => {
@@ -211,7 +211,7 @@ fn parse(flag: &str, text: &str) -> Result<ServerUrl, Failure> {
     ServerUrl::parse(text).map_err(|error| {
         unusable(flag, &error.to_string()).fix(match error {
             server_url::Error::Password => {
-                format!("remove it, also from your shell's history, and use {PASSWORD_FLAGS}")
+                format!("remove the password from the URL and your shell's history, and use {PASSWORD_FLAGS}")
             }
             server_url::Error::Invalid(_) => "write postgres://USER@HOST:PORT, or HOST:PORT".to_owned(),
         })

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_invitations_of_releases_are_read() {
+    fn invitations_from_earlier_releases_can_be_read() {
         for commit in ["32243215", "a5b9de59", "36594f30"] {
             let invitation = stored(commit, "./agent.invitation");
             assert_eq!(invitation.settings["name"].as_str(), Some("db4"));

@@ -186,7 +186,7 @@ impl Host {
         };
         let [cert, key, ca] =
             ["agent.crt", "agent.key", "root.crt"].map(|name| data_dir.join("identity").join(name));
-        let token = JoinToken::parse(token).context("the invitation's token")?;
+        let token = JoinToken::parse(token).context("reading the invitation's token")?;
         if read_if_exists(&ca)?.is_some_and(|root| !reeve_pki::bundle::has_pin(&root, &token.pin())) {
             return Err(conflict(
                 format!("the agent in {} belongs to another cluster", data_dir.display()),
@@ -242,7 +242,7 @@ impl Host {
                 "check that this is the right host; if the key is no longer needed, move it away",
             )),
             None => {
-                // Keep the key out of git, because some hosts track /etc there.
+                // Keep the key out of git, because some hosts keep /etc in a git repository.
                 path.parent().map(reeve_bootstrap::files::ignore_keys).transpose()?;
                 write(&path, key, self.layout.owner)
             }
@@ -289,7 +289,7 @@ impl Host {
     }
 
     fn write_config(&self) -> Result<(), Failure> {
-        let text = toml::to_string_pretty(&self.config).context("the invitation's settings")?;
+        let text = toml::to_string_pretty(&self.config).context("serializing the invitation's settings")?;
         write_readable(&self.layout.config, &format!("{CONFIG_HEADER}{text}"))
     }
 

@@ -70,8 +70,8 @@ impl Layout {
     pub fn system(service: Service) -> Result<Layout, Failure> {
         let (name, user) = (service.name(), service.user());
         if !geteuid().is_root() {
-            let failure = Failure::usage(format!("{name} was not set up"), "that needs root");
-            return Err(failure.fix("run it with sudo, or choose a folder of your own with --dir"));
+            let failure = Failure::usage(format!("{name} was not set up"), "setting it up needs root");
+            return Err(failure.fix("run this command with sudo, or choose a folder of your own with --dir"));
         }
         let owner = id("-u", user).zip(id("-g", user)).ok_or_else(|| {
             Failure::error(format!("{name} was not set up"), format!("there is no user {user}"))

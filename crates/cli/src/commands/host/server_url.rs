@@ -71,7 +71,7 @@ impl ServerUrl {
             ("sslmode", "disable") | ("ssl", "false") => {
                 return Err(Error::Invalid("it turns TLS off, and Reeve always uses TLS"));
             }
-            // Ignore the other modes. The agent always verifies the certificate and the host name, which satisfies all.
+            // Ignore the other modes. None is stricter than the agent, which always verifies the certificate and host.
             ("sslmode" | "ssl", _) => {}
             _ => {
                 let why =
@@ -89,7 +89,7 @@ fn malformed(error: conninfo::Error) -> Error {
         conninfo::Error::At => Error::Password,
         conninfo::Error::Scheme => Error::Invalid("it must begin with postgres:// or postgresql://"),
         conninfo::Error::SeveralHosts => {
-            Error::Invalid("it names several hosts; give the one address that follows the primary")
+            Error::Invalid("it names several hosts; give the one address that always points to the primary")
         }
         conninfo::Error::Percent => Error::Invalid("its percent-encoding is not UTF-8"),
         conninfo::Error::Brackets | conninfo::Error::NoValue => Error::Invalid("it is not a valid URL"),

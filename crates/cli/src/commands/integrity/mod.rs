@@ -77,7 +77,11 @@ async fn check(CheckArgs { target, no_wait }: CheckArgs, session: &Session) -> R
     while databases.iter().any(|one| one.pending) {
         if Instant::now() >= deadline {
             session.print(&Results::from(databases))?;
-            let failure = Failure::new(Exit::TimedOut, "the checks have not finished", "they go on");
+            let failure = Failure::new(
+                Exit::TimedOut,
+                "the checks have not finished",
+                "they continue in the background",
+            );
             return Err(failure.fix(format!("`reeve integrity status {}` shows them", target.as_argument())));
         }
         sleep(POLL).await;
@@ -124,7 +128,9 @@ fn conclude(
     }
     if !unchecked.is_empty() {
         let failure = Failure::new(Exit::Found, "not everything was checked", format!("on {unchecked}"));
-        return Err(failure.fix(format!("`reeve integrity check {}` checks now", target.as_argument())));
+        return Err(
+            failure.fix(format!("`reeve integrity check {}` starts a check now", target.as_argument()))
+        );
     }
     Ok(())
 }

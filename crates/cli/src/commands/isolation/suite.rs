@@ -141,7 +141,8 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
     Ok(Case { name: tenant, seconds: began.elapsed().as_secs_f64(), verdict, seen })
 }
 
-/// A successful scan passes, and a leak or a finding fails. Any other result, or a skipped check, is unproved.
+/// A successful scan passes, and a leak or a finding fails the case. Any other result, or a skipped check, leaves the
+/// case unproved.
 fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
     let skipped = scan.proof.iter().find(|line| line.contains(ESCAPES_NOT_CHECKED));

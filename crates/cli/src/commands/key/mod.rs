@@ -221,7 +221,7 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
                 "the change of keys is not complete",
                 format!("it waits for {said}"),
             );
-            return Err(failure.fix("it goes on by itself; `reeve key ls` shows how far it is"));
+            return Err(failure.fix("the change continues; `reeve key ls` shows its progress"));
         }
         tokio::time::sleep(POLL).await;
     }

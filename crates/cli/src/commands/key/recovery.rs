@@ -149,7 +149,10 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
             new.id()
         ));
         if args.drop_old_keys {
-            session.say("it opens no earlier registry backup: take a new one before you destroy the old key");
+            session.say(
+                "the new key opens no earlier registry backup: take a new backup before destroying the \
+                 old key",
+            );
         }
     }
     finish(session, &args.change, generation).await
@@ -206,7 +209,8 @@ pub(super) fn newer_than_cluster(path: &Path, ids: &[String], wanted: &str) -> O
         id if older.iter().any(|one| one == id) => format!("the recovery key {id}, which {file} replaced"),
         _ => return None,
     };
-    let why = format!("the cluster has {has}, as after a restore from a backup that is older than that file");
+    let why =
+        format!("the cluster has {has}, perhaps because it was restored from a backup older than that file");
     let fix =
         format!("run `reeve key recovery --root-key {file} --out NEW.key --replace`, and use the new file");
     Some((why, fix))

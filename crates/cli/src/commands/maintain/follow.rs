@@ -59,11 +59,14 @@ pub(super) fn verdict(run: &v1::Maintenance) -> Result<(), Failure> {
         (State::Done, _) => return Ok(()),
         (State::Cancelled, _) => Failure::new(Exit::Conflict, format!("{id} was cancelled"), "")
             .fix(format!("`reeve maintain retry {id}` continues it")),
-        (_, Kind::Check) => {
-            Failure::new(Exit::Found, failed, "they are damaged, or were not checked").fix(format!(
-                "for damage, follow the runbook DataDamaged; `reeve maintain retry {id}` checks them again"
-            ))
-        }
+        (_, Kind::Check) => Failure::new(
+            Exit::Found,
+            failed,
+            "their databases are damaged, or were not checked",
+        )
+        .fix(format!(
+            "for damage, follow the runbook DataDamaged; `reeve maintain retry {id}` checks them again"
+        )),
         _ => Failure::new(Exit::NeedsPerson, failed, "")
             .fix(format!("remove the cause, then run `reeve maintain retry {id}`")),
     };

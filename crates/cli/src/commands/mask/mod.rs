@@ -127,7 +127,7 @@ struct Drafted {
 impl Show for Drafted {
     fn page(&self) -> Page {
         let Drafted { file, tables, to_review } = self;
-        format!("wrote {file} with rules for {tables} tables; read it before you use it, above all the {to_review} lines marked REVIEW").into()
+        format!("wrote {file} with rules for {tables} tables; read it before you use it, especially the {to_review} lines marked REVIEW").into()
     }
 }
 

@@ -30,7 +30,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
             ("empty", Value::Array(names)) => {
                 for name in names {
                     tables.push(v1::MaskTable {
-                        table: name.as_str().ok_or("`empty` lists tables by name")?.to_owned(),
+                        table: name.as_str().ok_or("`empty` must list tables by name")?.to_owned(),
                         empty: true,
                         columns: Vec::new(),
                     });
@@ -117,7 +117,9 @@ fn json(paths: &Table) -> Result<v1::MaskColumn, String> {
         let rule =
             plain_rule(value).ok_or_else(|| bad(&format!("put a path with dots in quotes; {FORMS}")))?;
         if path.contains(['=', '\n', '\r']) || rule.value.contains(['\n', '\r']) {
-            return Err(bad("a path cannot hold = or a line break, nor its rule a line break"));
+            return Err(bad(
+                "a path cannot contain =, and neither a path nor its rule can contain a line break",
+            ));
         }
         if ["shift", "noise"].contains(&rule.rule.as_str()) {
             subjects.insert(rule.by);

@@ -146,8 +146,11 @@ fn password(args: &Pool) -> Result<String, Failure> {
         return files::read_text(file);
     }
     enroll::variable("REEVE_POOL_PASSWORD").ok_or_else(|| {
-        Failure::usage("the pool has no password", "every process on this machine could open the tenants")
-            .fix("choose one, and give it in REEVE_POOL_PASSWORD or --password-file")
+        Failure::usage(
+            "the pool has no password",
+            "without one, any process on this machine could reach the tenants",
+        )
+        .fix("choose one, and give it in REEVE_POOL_PASSWORD or --password-file")
     })
 }
 

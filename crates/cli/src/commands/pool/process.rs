@@ -25,8 +25,8 @@ const INI_FILE: &str = "pgbouncer.ini";
 const ACCOUNTS: [&str; 3] = ["pgbouncer", "postgres", "nobody"];
 /// How long open transactions get to finish. Kubernetes kills a pod after 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A script that kills PgBouncer and removes PgBouncer's files if `reeve` is killed. It notices that when its standard
-/// input closes. PgBouncer must not keep running with passwords and addresses that are no longer updated.
+/// A script that kills PgBouncer and removes its files if `reeve` is killed, which closes the script's standard input.
+/// PgBouncer must not keep running with passwords and addresses that are no longer updated.
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read -r _; kill -KILL "$1"; rm -r -- "$2""#;
 
 /// The PgBouncer program, and the temporary folder with its files.

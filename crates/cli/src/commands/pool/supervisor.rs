@@ -144,7 +144,7 @@ impl<'a> Supervisor<'a> {
         (Supervisor { installation, process: None, follower }, link)
     }
 
-    /// Runs PgBouncer, and restarts it after a failure. Gives up and returns if a process fails before it has worked.
+    /// Runs PgBouncer, and restarts it after a failure. Gives up and returns if a new process fails during startup.
     pub async fn run(&mut self) -> Failure {
         // Start PgBouncer only once the tenants are known, so that its open port can serve as a readiness probe.
         let _ = self.follower.routes.changed().await;

@@ -45,7 +45,7 @@ pub async fn run(args: Psql, session: &Session) -> Result<(), Failure> {
         session.renew().await.unwrap_or_else(|warning| session.say(&warning));
         #[allow(
             clippy::disallowed_methods,
-            reason = "psql's exit code is this command's, and nothing is left to do"
+            reason = "this command exits with psql's code, and nothing is left to do"
         )]
         std::process::exit(ended?);
     }

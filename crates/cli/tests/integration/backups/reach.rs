@@ -149,7 +149,7 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     }
     let lost = jiff::Timestamp::now();
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
-    app.expect("backup ls hue", 0, &["a restore will try"])?;
+    app.expect("backup ls hue", 0, &["a restore may also succeed"])?;
 
     let history =
         files_below(&fleet.backup_dir("vn"))?.into_iter().find(|file| file.ends_with("00000002.history"));

@@ -24,7 +24,7 @@ async fn a_backup_that_does_not_load(app: &Hospitals<'_>) -> Result<()> {
     let create = "CREATE FUNCTION public.raw(float8) RETURNS float8 LANGUAGE internal AS 'dsqrt'";
     app.as_superuser(&database, create).await?;
     app.back_up("hue").await?;
-    app.expect("backup ls hue", 0, &["last drill never", "manual read back"])?;
+    app.expect("backup ls hue", 0, &["last drill never", "manual verified"])?;
 
     app.expect("restore hue --backup latest --confirm hue", 8, &[])?;
     app.expect("backup ls hue", 0, &["restore failed", "manual failed to load"])?;

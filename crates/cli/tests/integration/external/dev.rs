@@ -82,7 +82,7 @@ async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not
     let user = User::new()?;
     let flag = format!("--postgres postgres://admin@127.0.0.1:{}", server.postgres().port());
     let killed = user.start(&flag)?;
-    expect(&killed.output(), &["WARNING: it asks for no password"])?;
+    expect(&killed.output(), &["WARNING: the server asks for no password"])?;
     user.run(CREATE)?;
     let tenant = server.sql("postgres", "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1").await?;
     killed.kill()?;

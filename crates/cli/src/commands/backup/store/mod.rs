@@ -284,7 +284,7 @@ async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) 
     checked.await.map_err(|error| {
         let why = format!("a test of the bucket failed: {}", error.what.replace("backup.s3.", ""));
         Failure::error(NOT_ADDED, why)
-            .fix("correct that; if only the database hosts can reach it, add --no-check")
+            .fix("fix the error; if only the database hosts can reach the bucket, add --no-check")
     })
 }
 

@@ -14,14 +14,14 @@ use crate::output::{ago_ms, bytes};
 const LAG_MAX: u64 = 1_000;
 /// A follower that has not answered the leader for this long is reported. It normally answers several times a second.
 const SILENT_MAX_MS: u64 = 10_000;
-/// A disk with a slower fsync should be replaced. etcd recommends the same limit.
+/// A disk whose fsync takes longer than this should be replaced. etcd recommends the same limit.
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A CA is reported this long before it expires: a fleet may be switched off for 60 days, and the operator needs time
-/// to act.
+/// A CA certificate is reported this long before it expires. The margin covers a fleet that is switched off for 60
+/// days, and still leaves the operator time to act.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
-/// An older verification of the audit log is reported. Nodes normally verify it twice a day.
+/// A node is reported if it last verified its audit log longer ago than this. Nodes normally verify it twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -262,7 +262,7 @@ impl AlarmList {
         }
         // A full disk also prevents snapshots, and is already reported.
         if stats.snapshot_owed && !stats.disk_full {
-            let what = "cannot write a snapshot, and its log grows".to_owned();
+            let what = "cannot write a snapshot, so its Raft log keeps growing".to_owned();
             let fix = "its log says why; docs/runbooks/RegistrySnapshotOwed.md";
             self.add(Level::Warning, "snapshot_owed", id, what, fix);
         }

@@ -77,8 +77,8 @@ impl Holder {
         })
     }
 
-    /// Whether less than a quarter of the lifetime is left.
-    /// Renewal is due at half of the lifetime, so it has not happened in time.
+    /// Whether less than a quarter of the lifetime is left. Certificates are renewed at half of their lifetime, so
+    /// renewal is then overdue.
     fn is_due(&self, now: SystemTime) -> bool {
         now + self.expires.duration_since(self.issued).unwrap_or(Duration::ZERO) / 4 > self.expires
     }
@@ -138,7 +138,7 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
         (Admin, true) if !has_admin => {
             (Level::Warning, "if no admin has access, use `reeve-registry admin-token`")
         }
-        (_, false) => (Level::Note, "any command that they run renews it"),
+        (_, false) => (Level::Note, "it is renewed when its holder runs any command"),
         (_, true) => (Level::Note, "enroll it again with a new token, or revoke it"),
     }
 }

@@ -22,7 +22,8 @@ pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, F
         kind: "key_provider_failing",
         node_id: 0,
         what,
-        fix: "restart no node until this passes; docs/runbooks/KeyProviderFailing.md".to_owned(),
+        fix: "do not restart any node until this check passes; docs/runbooks/KeyProviderFailing.md"
+            .to_owned(),
     };
     Ok(match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
         Ok(listed) => listed.into_inner().provider_failures.into_iter().map(failing).collect(),

@@ -42,7 +42,7 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
         &["no_primary", "no_safe_standby", "group_unchecked"],
     ),
 ];
-/// The most attempts to find all nodes at the same revision. While the cluster takes writes, they rarely are.
+/// The most attempts to catch all nodes at the same revision, which is rare while the cluster takes writes.
 const POLLS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -102,7 +102,7 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
     if missing.text("to").is_empty() {
         let what = format!(
             "may have lost the end of its log: its durable.json is damaged, and nothing else records how \
-             much of the log was flushed. It ends before entry {from}, with revision {revision}"
+             much of the log was flushed. The log ends before entry {from}, with revision {revision}"
         );
         return (what, format!("any changes after revision {revision} would be lost"));
     }

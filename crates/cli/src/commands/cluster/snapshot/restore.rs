@@ -134,8 +134,8 @@ pub(super) fn from(
         session.say(&format!("{name} is the current context"));
     }
     session.say(
-        "a later change of the key provider or the recovery key may be undone; once the node runs, \
-         test the key in your safe with `reeve key check FILE`",
+        "if the key provider or the recovery key changed after the snapshot, that change may be undone; \
+         once the node runs, test the key in your safe with `reeve key check FILE`",
     );
     session.say(&format!("start it with: reeve-registry --config {}", config.display()));
     session.print(&RestoreResult { result, config, admin_cert: cert })

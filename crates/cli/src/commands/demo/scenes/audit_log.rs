@@ -32,7 +32,7 @@ fn flip_one_byte(file: &Path) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let middle = bytes.len() / 2;
     let at = (middle..bytes.len()).find(|at| bytes[*at].is_ascii_digit());
-    let at = at.context("an export without a digit")?;
+    let at = at.context("the second half of the export has no digit to change")?;
     bytes[at] = if bytes[at] == b'0' { b'1' } else { b'0' };
     std::fs::write(file, bytes)?;
     Ok(())

@@ -74,13 +74,13 @@ impl Demo {
             ..Default::default()
         };
         let created = api.cdc().create_stream(request).await?.into_inner();
-        let id = created.stream.context("a response without a stream")?.id;
+        let id = created.stream.context("the response has no stream")?.id;
         self.wait_for_stream(&id, StreamState::Streaming).await?;
         Ok(id)
     }
 
     async fn wait_for_stream(&self, id: &str, state: StreamState) -> Result<()> {
-        until(&format!("the stream's state {state:?}"), TIMEOUT, async || {
+        until(&format!("the stream to reach state {state:?}"), TIMEOUT, async || {
             let request = GetStreamRequest { stream: id.to_owned() };
             let response = self.fleet.api().cdc().get_stream(request).await?;
             let stream = response.into_inner().stream.unwrap_or_default();
@@ -93,7 +93,7 @@ impl Demo {
     async fn write_visits(&self, hospital: &Hospital) -> Infallible {
         let mut number = FIRST_NUMBER;
         loop {
-            // Writes fail during the switchover. Only what the database has is compared afterwards.
+            // Writes fail during the switchover. That is fine: only rows that reached the database are compared.
             if let Ok(pool) = patients::pool(&self.service, hospital).await {
                 let _ = patients::write(&pool, hospital, number, 1).await;
             }

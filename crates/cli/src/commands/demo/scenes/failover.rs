@@ -1,4 +1,4 @@
-//! Gives a group two standbys, and loses its primary's host while rows are written.
+//! Gives a group two standbys, and simulates the loss of its primary's host while rows are written.
 //!
 //! The write gap and the number of lost rows come from what the writers recorded, not from Reeve.
 

@@ -72,7 +72,7 @@ struct TenantLogin {
 
 impl TenantLogin {
     fn new(own: &Resolution, credential: &GetCredentialResponse) -> Result<TenantLogin> {
-        let host = own.write().context("its own database has no address")?;
+        let host = own.write().context("the hospital's own database has no address")?;
         let options = PgConnectOptions::new_without_pgpass()
             .host(&host.host)
             .port(host.port)
@@ -92,7 +92,7 @@ impl TenantLogin {
 
 async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
     let own = key.options.clone().database(&key.database);
-    let mut inside = open(&own).await.context("it must be able to connect to its own database")?;
+    let mut inside = open(&own).await.context("connecting to the hospital's own database")?;
     let whoami: String = sqlx::query_scalar("SELECT current_user::text").fetch_one(&mut inside).await?;
     say(format!("it connects to its own database as {whoami}"));
 

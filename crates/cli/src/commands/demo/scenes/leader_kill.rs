@@ -111,7 +111,8 @@ async fn serve(service: &Fleet, hospital: &Hospital, has_patients: bool, seen: &
             continue;
         }
         let writing = patients::write(&pool, hospital, row, 1);
-        seen.request(async { writing.await.with_context(|| format!("a row of {}", hospital.slug)) }).await?;
+        seen.request(async { writing.await.with_context(|| format!("writing for {}", hospital.slug)) })
+            .await?;
         seen.request(read(&pool, hospital, row)).await?;
     }
     Ok(())
@@ -153,7 +154,7 @@ async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
     let answer = answer.with_context(|| format!("resolving {}", hospital.domain))?.into_inner();
     match answer.resolution {
         Some(found) if found.tenant_id == hospital.tenant => Ok(()),
-        other => bail!("{} was answered with {:?}", hospital.domain, other.map(|r| r.tenant_id)),
+        other => bail!("{} resolved to {:?}", hospital.domain, other.map(|r| r.tenant_id)),
     }
 }
 

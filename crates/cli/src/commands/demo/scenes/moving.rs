@@ -55,7 +55,7 @@ impl Demo {
         let (_, status) = tokio::try_join!(writers, moving)?;
 
         let (sent, arrived) = (requests.acknowledged.get(), self.count_patients(hospital).await? - before);
-        ensure!(arrived == sent, "{sent} new patients were acknowledged, and {arrived} are there");
+        ensure!(arrived == sent, "{sent} new patients were acknowledged, but {arrived} were stored");
         let paused = short_time(status.paused_ms.context("no pause was recorded")?);
         self.show
             .row("online move", format!("{} to {}, paused {paused}", status.from_group, status.to_group));

@@ -46,7 +46,10 @@ impl Demo {
         let status =
             api.tenants().get_tenant(request).await.err().context("the undone tenant is still listed")?;
         let reason = reeve_client::grpc::reason(&status);
-        ensure!(reason == Some(ErrorReason::TenantNotFound), "the undone tenant is answered with {status}");
+        ensure!(
+            reason == Some(ErrorReason::TenantNotFound),
+            "looking up the undone tenant returned {status}"
+        );
         let resolved = self.service.resolve(&Selector::domain(&hospital.domain)?).await;
         ensure!(resolved.is_err(), "the undone tenant still resolves");
         let mut again = tenants::order(&hospital.slug, &hospital.domain, &hospital.region, "ehr");

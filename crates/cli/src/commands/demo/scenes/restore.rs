@@ -87,7 +87,7 @@ impl Demo {
 
         // The restore has replaced the database and closed the pool's connections, so retry.
         let after = until("a new session", TIMEOUT, async || self.digest(hospital).await.map(Some)).await?;
-        ensure!(after == before, "the restored patients differ: {after:?}, and before {before:?}");
+        ensure!(after == before, "the restored patients differ: got {after:?}, expected {before:?}");
         Ok((after.0, took))
     }
 

@@ -211,7 +211,7 @@ impl Borrowed {
         say!("\n  In your server:");
         say!("    Reeve adds databases and roles of its own, and does not change yours.");
         match is_kept {
-            true => say!("    They stay when it stops, for the next start with the same --persist."),
+            true => say!("    They stay when the fleet stops, for the next start with the same --persist."),
             false => say!("    Ctrl-C removes them, with the tenants' data. Add --persist DIR to keep them."),
         }
         if let Some(forwarder) = &self.forwarder {
@@ -222,7 +222,7 @@ impl Borrowed {
         describe_open_databases(&self.open_databases);
         if self.server.is_passwordless {
             say!(
-                "    WARNING: it asks for no password, so any program on this machine can log in as any tenant."
+                "    WARNING: the server asks for no password, so any local program can log in as any tenant."
             );
         }
     }
@@ -239,8 +239,8 @@ async fn log_in(url: &str) -> Result<UserServer, Failure> {
 fn describe_open_databases(names: &[String]) {
     if !names.is_empty() {
         let names = cleanup::some_of(names);
-        say!("    Like every login, a tenant's can also connect to {names} (isolation warning F14).");
-        say!("    Such warnings appear in `reeve alert ls`, and stop no tenant.");
+        say!("    Like any role, a tenant's role can also connect to {names} (isolation warning F14).");
+        say!("    Such warnings appear in `reeve alert ls`, and block no tenant.");
     }
 }
 

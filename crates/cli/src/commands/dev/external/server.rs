@@ -169,7 +169,7 @@ fn code(error: &sqlx::Error) -> Option<String> {
 
 /// The first of a host's addresses that accepts a connection.
 async fn listening(url: &ServerUrl, addresses: &[SocketAddr]) -> Result<SocketAddr, Failure> {
-    let mut why = "its name has no address".to_owned();
+    let mut why = "its host name resolves to no address".to_owned();
     for address in addresses {
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return Ok(*address),

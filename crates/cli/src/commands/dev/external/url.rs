@@ -40,7 +40,7 @@ impl ServerUrl {
         let host = take("host", "PGHOST").filter(|host| !host.starts_with('/'));
         let host = host.ok_or_else(|| {
             refused("it names no host, and tenants connect over TCP")
-                .fix(format!("{EXAMPLE}, such as with localhost"))
+                .fix(format!("{EXAMPLE}, for example with localhost as HOST"))
         })?;
         if host.contains(',') {
             return Err(malformed(conninfo::Error::SeveralHosts));

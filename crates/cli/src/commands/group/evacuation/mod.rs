@@ -91,7 +91,7 @@ async fn follow(session: &Session, started: Evacuation) -> Result<Evacuation, Fa
     let stopped = |exit, why: &str| {
         let why = format!("{why}; the registry continues");
         let failure = Failure::new(exit, format!("stopped waiting for {group}"), why);
-        failure.fix(format!("`reeve group progress {group}` shows how far it is"))
+        failure.fix(format!("`reeve group progress {group}` shows the progress"))
     };
     let timeout = async {
         match session.flags().timeout {
@@ -223,7 +223,7 @@ fn verdict(evacuation: &Evacuation, what: &str) -> Result<(), Failure> {
         return Ok(());
     };
     let what = format!("{} of {} tenants {what}", failed.len(), evacuation.tenants.len());
-    Err(Failure::new(*exit, what, "the report says why").fix("correct that, and run the command again"))
+    Err(Failure::new(*exit, what, "the report says why").fix("fix the cause, and run the command again"))
 }
 
 #[derive(Serialize)]

@@ -70,7 +70,7 @@ struct Outcome {
     operation: String,
     /// The recovered tenant has everything that was committed by this time.
     data_time: String,
-    /// The time from `data_time` to the report's `last_seen`. If that is unknown, to the start of the recovery.
+    /// The time from `data_time` to the report's `last_seen`, or to the start of the recovery if that is unknown.
     lost_ms_at_most: Option<u64>,
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -151,8 +151,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, format!("this would restore {plan}{streams}"), report)?;
     evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
         failure.fix(
-            "correct that and run the command again, perhaps with --logical or --from-backups; \
-             or give a tenant up with `reeve tenant delete --no-backup`",
+            "fix the cause and run the command again, perhaps with --logical or --from-backups; or abandon a \
+             tenant with `reeve tenant delete --no-backup`",
         )
     })
 }

@@ -75,7 +75,7 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
         }
         upgrade = evacuation::follow(session, upgrade).await?;
     }
-    let mut would = format!("the tenants of {} would be tried on {}", args.group, args.to);
+    let mut would = format!("the tenants of {} would be trial-loaded on {}", args.group, args.to);
     if !args.trial_only {
         would += &Change::of_evacuation(&upgrade).clauses(session, args.trial).await;
     }

@@ -31,7 +31,7 @@ pub struct Feature {
 }
 
 impl ExternalServer {
-    /// `None` for a group whose PostgreSQL Reeve runs.
+    /// `None` for a group that Reeve manages.
     pub fn of(group: &v1::Group) -> Option<ExternalServer> {
         let server = group.external.as_ref()?;
         let acting = group.members.iter().find(|member| member.name == group.primary);

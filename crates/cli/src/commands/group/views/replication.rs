@@ -28,8 +28,8 @@ pub struct Replication {
     /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The configured length of the primary's lease. After a change, an election waits for `lease_in_force_ms`, which
-    /// can still be the previous length.
+    /// The configured length of the primary's lease. An election waits for `lease_in_force_ms` instead, which can still
+    /// be the previous length just after a change.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.

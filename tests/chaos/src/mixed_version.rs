@@ -74,7 +74,7 @@ pub async fn raised(fleet: &Fleet) -> Result<()> {
 
 /// Waits until every node has the same state.
 pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", TIMEOUT, async || {
+    until("the same state on every node", TIMEOUT, async || {
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let cluster = cluster(node).await?;
@@ -104,12 +104,12 @@ pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
     until("a refusal that names the outdated node", TIMEOUT, async || {
         let Err(refused) = create_region(api, name).await else {
-            return Ok(Some(Err(anyhow!("it was accepted"))));
+            return Ok(Some(Err(anyhow!("the new command was accepted"))));
         };
         let is_ours = reason(&refused) == Some(ErrorReason::ClusterVersionTooLow)
             && refused.message().contains("upgrade all nodes first");
         if !is_ours {
-            return Ok(Some(Err(anyhow!("another refusal: {refused}"))));
+            return Ok(Some(Err(anyhow!("unexpected refusal: {refused}"))));
         }
         Ok(refused.message().contains(&expected).then_some(Ok(())))
     })

@@ -45,7 +45,9 @@ impl RunHistory {
         match check::<Register>(&self.seen) {
             Verdict::Linearizable => {}
             Verdict::Not(found) => return Err(Violation(found.to_string()).into()),
-            Verdict::Undecided { key } => bail!("{key}: too many outcomes are unknown to decide"),
+            Verdict::Undecided { key } => {
+                bail!("{key}: cannot check the history: too many outcomes are unknown")
+            }
         }
         revisions_unique_and_ordered::verify(&self.seen)
             .and_then(|()| reads_report_staleness::verify(&self.seen, &self.glances))
@@ -108,7 +110,7 @@ async fn tell(
     story(world, registers).await?;
     registers.meet(&world.fleet);
     serves_again(registers).await?;
-    world.fleet.wait_whole().await.context("after all was healed")?;
+    world.fleet.wait_whole().await.context("after all faults were healed")?;
     // Keep the workload running, so that every recovered node serves some of it.
     tokio::time::sleep(BETWEEN).await;
     until("enough answers", TIMEOUT, async || Ok((registers.completed() >= COMPLETED_MIN).then_some(())))
@@ -124,12 +126,11 @@ async fn tell(
 /// Checks that a write and a read succeed within seconds after all faults have ended.
 async fn serves_again(registers: &Registers) -> Result<()> {
     let healed = registers.elapsed();
-    let served =
-        until("an answered write and an answered read after all was healed", SERVES_WITHIN, async || {
-            Ok(registers.served(healed))
-        })
-        .await?;
+    let served = until("a write and a read to succeed after the faults", SERVES_WITHIN, async || {
+        Ok(registers.served(healed))
+    })
+    .await?;
     let took = served.saturating_sub(healed);
-    println!("{healed:9.3?} to {served:9.3?}  healed, and it served again after {took:.3?}");
+    println!("{healed:9.3?} to {served:9.3?}  faults healed; the fleet served again after {took:.3?}");
     Ok(())
 }

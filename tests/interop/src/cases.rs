@@ -100,7 +100,7 @@ fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     let Some((before, rest)) = text.split_once("${") else {
         return Ok(text.into());
     };
-    let (name, after) = rest.split_once('}').with_context(|| format!("{text:?} has no end"))?;
+    let (name, after) = rest.split_once('}').with_context(|| format!("{text:?} has no closing brace"))?;
     let value = known.get(name).with_context(|| format!("{name:?} is not defined"))?;
     if before.is_empty() && after.is_empty() {
         return Ok(value.clone());

@@ -141,7 +141,7 @@ impl TestFleet {
         let deleting = tenants.delete_tenant(patiently(delete)).await?.into_inner();
         let deleting = deleting.operation.context("no operation")?;
         let ended = tenants::ended(self.fleet.api(), &deleting.id, TIMEOUT).await?;
-        ensure!(ended.state() == State::Done, "it was not deleted: {ended:?}");
+        ensure!(ended.state() == State::Done, "the tenant was not deleted: {ended:?}");
         let fence = FenceGroupRequest {
             request_id: request_id(),
             group: "eu-1".to_owned(),

@@ -101,6 +101,6 @@ mod tests {
             assert!(!differences(&expected, Some(&bad)).is_empty(), "{expected} {bad}");
         }
         assert!(!meets(json!({"$most": 1}), json!(1)), "an unknown rule must not match");
-        assert!(!meets(json!({"$least": "x"}), json!("y")), "no bound");
+        assert!(!meets(json!({"$least": "x"}), json!("y")), "a bound must be a number");
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// Far longer than any wait needs. A program that exits is detected without waiting for it.
+/// Far longer than any wait needs. If the program exits, the wait fails at once.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How many of the last output lines an error message shows.
 const LINES_SHOWN: usize = 12;
@@ -58,7 +58,9 @@ impl Program {
             }
             match tokio::time::timeout_at(end.into(), self.lines.recv()).await {
                 Ok(Some(line)) => self.output.push(line?),
-                Ok(None) => bail!("it exited before {what}; its last output:{}", self.output_tail()),
+                Ok(None) => {
+                    bail!("it exited while the test waited for {what}; output:{}", self.output_tail())
+                }
                 Err(_) => bail!("waited {TIMEOUT:?} for {what}; its last output:{}", self.output_tail()),
             }
         }
@@ -74,7 +76,7 @@ impl Program {
             anyhow::Ok(self.child.wait().await?)
         };
         let ended = tokio::time::timeout(TIMEOUT, reading).await;
-        let status = ended.with_context(|| format!("it did not end in {TIMEOUT:?}"))??;
+        let status = ended.with_context(|| format!("the program did not exit in {TIMEOUT:?}"))??;
         ensure!(status.success(), "it ended with {status}:{}", self.output_tail());
         Ok(self.output)
     }

@@ -87,7 +87,7 @@ fn failed(error: &Error) -> Value {
         Error::Retry(rpc_error) | Error::Denied(rpc_error) | Error::Refused(rpc_error) => {
             return refused(rpc_error.status());
         }
-        other => return json!({"code": "none of the table's", "message": other.to_string()}),
+        other => return json!({"code": "an error outside the contract", "message": other.to_string()}),
     };
     json!({"code": code, "reason": reason, "fields": fields, "message": error.to_string()})
 }

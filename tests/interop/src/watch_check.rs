@@ -12,26 +12,29 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     for line in output.iter().filter(|line| line["event"] == "watch") {
         let revision = || line["revision"].as_u64().with_context(|| format!("no revision: {line}"));
         match line["kind"].as_str().unwrap_or_default() {
-            "opened" => ensure!(revision()? == stands_at, "its last revision was {stands_at}: {line}"),
+            "opened" => ensure!(revision()? == stands_at, "it must resume after {stands_at}: {line}"),
             "initial_done" => {
-                ensure!(listed.is_none(), "it lists again: {line}");
+                ensure!(listed.is_none(), "the program listed twice: {line}");
                 stands_at = revision()?;
                 listed = Some(stands_at);
             }
             "delta" => {
-                ensure!(revision()? > stands_at, "after {stands_at} comes {line}");
+                ensure!(revision()? > stands_at, "a change is not newer than revision {stands_at}: {line}");
                 stands_at = revision()?;
                 received.push(stands_at);
             }
             "bookmark" => {
-                ensure!(revision()? == 0 || revision()? >= stands_at, "after {stands_at}: {line}");
+                ensure!(
+                    revision()? == 0 || revision()? >= stands_at,
+                    "a bookmark is below revision {stands_at}: {line}"
+                );
                 stands_at = stands_at.max(revision()?);
             }
             "broken" => {}
             _ => bail!("the watch could not resume: {line}"),
         }
     }
-    let listed = listed.context("it never listed")?;
+    let listed = listed.context("the program never completed a listing")?;
     for change in changes.iter().filter(|change| **change > listed) {
         ensure!(received.contains(change), "change {change} was not received: {received:?}");
     }

@@ -8,7 +8,7 @@ const WHOLE: [&str; 3] = ["google.protobuf.Duration", "google.protobuf.Timestamp
 
 /// The descriptors of all proto files.
 pub fn pool() -> Result<DescriptorPool> {
-    DescriptorPool::decode(reeve_proto::DESCRIPTORS).context("the descriptors")
+    DescriptorPool::decode(reeve_proto::DESCRIPTORS).context("decoding the descriptors")
 }
 
 /// Every RPC of the public API.

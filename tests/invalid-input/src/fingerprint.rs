@@ -62,11 +62,11 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
     if let Some(own) =
         changes.iter().find(|change| !OTHERS.contains(&change.actor.as_str()) && change.outcome != "refused")
     {
-        anyhow::bail!("{} by {} of {}", own.action, own.actor, own.resource);
+        anyhow::bail!("unexpected change: {} by {} on {}", own.action, own.actor, own.resource);
     }
     let revisions: Vec<u64> = changes.iter().map(|change| change.revision.0).collect();
     let missing = (before.revision + 1..=after.revision).find(|revision| !revisions.contains(revision));
-    ensure!(missing.is_none(), "change {missing:?} has no record");
+    ensure!(missing.is_none(), "revision {missing:?} has no audit record");
     Ok(())
 }
 

@@ -180,7 +180,7 @@ async fn bring_in(fleet: &Fleet) -> Result<(String, String)> {
     }
     for operation in &opened {
         let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
-        ensure!(ended.state() == State::Done, "it was not onboarded: {ended:?}");
+        ensure!(ended.state() == State::Done, "a tenant was not onboarded: {ended:?}");
     }
     let suspend =
         SuspendTenantRequest { request_id: request_id(), tenant: "hue".to_owned(), ..Default::default() };

@@ -63,7 +63,7 @@ pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec
         (Expect::Legal, BaselineOutcome::Done | BaselineOutcome::Changes) => matches!(outcome, Outcome::Done),
     };
     if !met {
-        faults.push(format!("{expect:?} ({ends:?}) was expected"));
+        faults.push(format!("expected {expect:?}; the unchanged sample gives {ends:?}"));
     }
     faults
 }
@@ -81,7 +81,7 @@ pub fn manners(status: &Status) -> Vec<String> {
         Reason::Unspecified => faults.push("it has no reason".to_owned()),
         Reason::Internal => faults.push("its reason is INTERNAL".to_owned()),
         reason if error::code(reason) != status.code() => {
-            faults.push(format!("{reason:?} goes with another code"));
+            faults.push(format!("{reason:?} has the wrong status code"));
         }
         _ => {}
     }
@@ -123,7 +123,7 @@ fn violations(status: &Status) -> Vec<String> {
     }
 }
 
-/// Checks that a message is one short line without control characters, which it could have copied from the request.
+/// Checks that a message is one short line. It must have no control characters, even if it quotes the request.
 fn plain(text: &str) -> Vec<String> {
     let mut faults = Vec::new();
     if text.trim().is_empty() {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_names_a_field_of_its_message() {
+    fn field_names_in_a_session_may_omit_the_message_prefix() {
         assert!(is_end("beat.facts.port", "facts.port"));
         assert!(!is_end("beat.facts.port", "port"));
         assert!(!is_end("slug", ""));

@@ -1,4 +1,4 @@
-//! A real Vault in development mode, and moto as AWS KMS, each on a free port of loopback.
+//! Starts a real Vault in development mode, or moto to imitate AWS KMS, on a free loopback port.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};

@@ -58,7 +58,7 @@ pub enum Fault {
     RotateCertificates,
     /// Flips a bit in a stopped node's file. The node then recovers, or rejoins under a new id.
     FlipBit,
-    /// One node after the other restarts as the next release.
+    /// Restarts each node in turn as the next release.
     Upgrade,
 }
 

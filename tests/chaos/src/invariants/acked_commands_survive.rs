@@ -87,7 +87,7 @@ fn verify_view(history: &History, view: &NodeView) -> Result<()> {
             (Some(TenantAction::Delete), _) => bail!("{} was deleted but still exists", call.slug),
             (_, []) => bail!("{} was acknowledged but is missing", call.slug),
             (_, [(id, state)]) => {
-                ensure!(id == tenant, "{} is {id} and was acknowledged as {tenant}", call.slug);
+                ensure!(id == tenant, "{} has id {id} but was acknowledged as {tenant}", call.slug);
                 let is_suspended = *state == State::Suspended;
                 ensure!(is_suspended == (wish == Some(TenantAction::Suspend)), "{} is {state:?}", call.slug);
             }

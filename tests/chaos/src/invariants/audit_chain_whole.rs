@@ -32,7 +32,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             record.canonical[middle] ^= 1;
         }
     }),
-    ("a record was rewritten with its own hashes", |seen| {
+    ("a record's hashes were changed", |seen| {
         if let Some(record) = longest(seen).and_then(|records| records.first_mut()) {
             record.leaf[0] ^= 1;
             record.chain[0] ^= 1;
@@ -81,7 +81,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let listed = fleet.api().audit().list_shards(ListShardsRequest::default()).await?.into_inner().shards;
     let mut heads = BTreeMap::new();
     for shard in listed {
-        let chain = shard.chain_hash.as_slice().try_into().context("a head's hash has 32 bytes")?;
+        let chain = shard.chain_hash.as_slice().try_into().context("a head's hash is not 32 bytes")?;
         heads.insert(shard.name, Head { sequence: shard.last_sequence, chain });
     }
     let mut nodes = Vec::new();
@@ -116,7 +116,7 @@ async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
 
 pub fn verify(history: &History, seen: &Observation) -> Result<()> {
     for (n, shards) in seen.nodes.iter().enumerate() {
-        verify_node(history, &seen.heads, shards).with_context(|| format!("as node {} keeps it", n + 1))?;
+        verify_node(history, &seen.heads, shards).with_context(|| format!("on node {}", n + 1))?;
     }
     let first = seen.nodes.first().context("no node was asked")?;
     ensure!(seen.nodes.iter().all(|shards| shards == first), "two nodes keep different records");

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const CONDEMNED: &str = "diverged.json";
 
 pub async fn hold(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", TIMEOUT, async || {
+    until("the same state on every node", TIMEOUT, async || {
         if let Some(found) = strayed(fleet) {
             return Ok(Some(Err(found)));
         }
@@ -27,7 +27,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
         }
         let apart = seen.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1);
         if apart {
-            return Ok(Some(Err(Violation(format!("one entry, and two States: {seen:?}")).into())));
+            return Ok(Some(Err(Violation(format!("states differ at one log index: {seen:?}")).into())));
         }
         Ok(seen.windows(2).all(|pair| pair[0] == pair[1]).then_some(Ok(())))
     })
@@ -36,7 +36,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
 
 /// An error if the nodes' own state comparison has stopped one of them.
 pub fn strayed(fleet: &Fleet) -> Option<anyhow::Error> {
-    let condemned = |id: u64| Violation(format!("node {id} was stopped: its State was not the others'"));
+    let condemned = |id: u64| Violation(format!("node {id} was stopped: its state diverged"));
     let mut nodes = fleet.nodes().iter();
     let odd = nodes.find(|node| node.data_dir().join(CONDEMNED).exists())?;
     Some(condemned(odd.id()).into())

@@ -1,4 +1,4 @@
-//! A local read includes all changes acknowledged before its reported age, and is flagged when too old.
+//! A local read includes all changes acknowledged longer ago than its reported age, and is flagged when too old.
 
 use anyhow::{Result, ensure};
 
@@ -26,7 +26,7 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
         let least = known.checked_sub(1).map_or(0, |last| acked[last].1);
         ensure!(
             glance.revision >= least,
-            "revision {least} was acknowledged before the time that this read claims: {glance:?}"
+            "a read is older than it reports, because it lacks revision {least}: {glance:?}"
         );
         let is_within = u128::from(age_ns) <= GLANCE_MAX.as_nanos();
         ensure!(is_within || glance.is_flagged, "a read that is too old is not flagged: {glance:?}");
@@ -69,7 +69,7 @@ mod tests {
         verify(&seen, &[glance(Some(0), 7, false), glance(Some(950), 3, false)]).unwrap();
         verify(&seen, &[glance(None, 3, true)]).unwrap();
         assert!(verify(&seen, &[glance(Some(800), 6, false)]).is_err(), "older than it reports");
-        assert!(verify(&seen, &[glance(None, 7, false)]).is_err(), "unknown, and not flagged");
+        assert!(verify(&seen, &[glance(None, 7, false)]).is_err(), "of unknown age, and not flagged");
         let old = GLANCE_MAX.as_nanos() as u64 + 1;
         assert!(verify(&seen, &[glance(Some(old), 7, false)]).is_err(), "too old, and not flagged");
     }

@@ -23,7 +23,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
         let before = by_revision.insert(change.revision, change.seen);
         ensure!(
             before.is_none(),
-            "revision {} names two changes: {before:?} and {:?}",
+            "two changes have revision {}: {before:?} and {:?}",
             change.revision,
             change.seen
         );
@@ -39,7 +39,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
         }
         ensure!(
             change.revision > least,
-            "revision {least} was acknowledged before this was requested: {:?}",
+            "a change's revision is not above {least}, which was acknowledged earlier: {:?}",
             change.seen
         );
     }

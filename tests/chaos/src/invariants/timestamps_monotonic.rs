@@ -15,7 +15,7 @@ pub fn verify(seen: &Observation) -> Result<u64> {
                 let shown = verifier.check(record)?;
                 ensure!(
                     shown.stamp.0 >= last,
-                    "record {} of {name} was written {} ms before its predecessor",
+                    "record {} of {name} has a timestamp {} ms earlier than its predecessor's",
                     shown.sequence,
                     last - shown.stamp.0
                 );

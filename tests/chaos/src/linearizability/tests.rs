@@ -75,7 +75,10 @@ fn classic_cases_are_classified_correctly() {
         !holds(&[w1.clone(), set(4, 11, OpResult::Done { revision: 6 }, 12)]),
         "a compare-and-set succeeds with the wrong revision"
     );
-    assert!(!holds(&[w1.clone(), set(5, 11, OpResult::Stale, 12)]), "refused although nothing had changed");
+    assert!(
+        !holds(&[w1.clone(), set(5, 11, OpResult::Stale, 12)]),
+        "a compare-and-set fails with the right revision"
+    );
 }
 
 /// Generates a linearizable history. One response in `unheard_in` is lost.
@@ -163,7 +166,7 @@ fn both_checkers_agree_on_thousands_of_small_histories() {
             false => no += 1,
         }
     }
-    assert!(yes > 400 && no > 400, "{yes} hold and {no} do not");
+    assert!(yes > 400 && no > 400, "{yes} are linearizable and {no} are not");
 }
 
 #[test]

@@ -33,10 +33,10 @@ pub struct Contradiction {
 
 impl fmt::Display for Contradiction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: no order explains these answers; the longest one that was found:", self.key)?;
+        writeln!(f, "{}: no order explains these responses; the longest valid order found is:", self.key)?;
         let skipped = self.order.len().saturating_sub(8);
         if skipped > 0 {
-            writeln!(f, "    … {skipped} before")?;
+            writeln!(f, "    … {skipped} earlier operations")?;
         }
         for placed in &self.order[skipped..] {
             writeln!(f, "    {placed}")?;

@@ -17,7 +17,7 @@ pub fn has_huge_pages(node: &Node) -> Result<bool> {
 }
 
 fn status(node: &Node, what: &str) -> Result<String> {
-    let pid = node.pid().with_context(|| format!("node {} does not run", node.id()))?;
+    let pid = node.pid().with_context(|| format!("node {} is not running", node.id()))?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(what));
     Ok(line.context("the field is missing in /proc")?.trim().to_owned())

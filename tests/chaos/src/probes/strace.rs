@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn halves_are_joined_and_failures_are_seen() {
+    fn split_calls_are_joined_and_failed_calls_are_marked() {
         let text = "11 100.000001 fdatasync(7</d/wal/a.wal> <unfinished ...>\n\
                     12 100.000002 writev(8</d/x>, [...], 2) = 9 <0.000004>\n\
                     11 100.000005 <... fdatasync resumed>) = -1 EIO (Input/output error) (INJECTED) <0.000010>\n\

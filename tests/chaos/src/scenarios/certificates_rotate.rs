@@ -20,7 +20,7 @@ pub async fn play() -> Result<()> {
         callers.progress().await?;
     }
     let done = callers.end().await?;
-    println!("{done} values written and read back");
+    println!("{done} values written and verified");
     fleet.wait_whole().await?;
     let after = chains(&fleet)?;
     let is_new = before.iter().zip(&after).all(|(before, after)| before != after);

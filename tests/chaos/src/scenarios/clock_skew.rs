@@ -62,7 +62,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     let greet = async |world: &ChaosFleet| {
         for node in world.fleet.nodes() {
             let api = Api::connect(&[node.address().to_owned()], &service)?;
-            until("an answer to a new identity", TIMEOUT, async || {
+            until("the node to accept the new identity", TIMEOUT, async || {
                 Ok(Some(api.cluster().get_cluster(GetClusterRequest::default()).await?))
             })
             .await?;
@@ -70,13 +70,13 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
         }
         anyhow::Ok(())
     };
-    greet(world).await.context("while its clock is wrong")?;
+    greet(world).await.context("while the node's clock is wrong")?;
 
     clocks_right(world)?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
-    greet(world).await.context("after its clock is right again")?;
+    greet(world).await.context("after the node's clock was corrected")?;
     ensure!(world.fleet.node(id)?.is_running(), "node {id} has exited");
     Ok(())
 }
@@ -91,7 +91,7 @@ fn region(name: &str) -> CreateRegionRequest {
 
 /// Sends a request, and checks that a repetition is deduplicated.
 async fn create(api: &Api, order: &CreateRegionRequest) -> Result<()> {
-    until("the first answer again", TIMEOUT, async || match api.groups().create_region(order.clone()).await {
+    until("the request to succeed", TIMEOUT, async || match api.groups().create_region(order.clone()).await {
         Ok(_) => Ok(Some(Ok(()))),
         Err(status) if status.code() == tonic::Code::AlreadyExists => {
             Ok(Some(Err(anyhow::anyhow!("the request id was forgotten: {status}"))))

@@ -27,7 +27,7 @@ pub async fn play() -> Result<()> {
     let made = tenants::create(fleet.api(), order).await?;
     tenants::ended(fleet.api(), &made.id, TIMEOUT).await?;
     let tenant: Arc<str> = made.tenant_id.into();
-    set(fleet.api(), &tenant, 0, "").await.context("the first value")?;
+    set(fleet.api(), &tenant, 0, "").await.context("setting the initial value")?;
 
     let apis: Vec<Api> = fleet.nodes().iter().map(|node| node.api()).collect();
     let clients = (0..CLIENTS).map(|n| tokio::spawn(raise(apis[n % apis.len()].clone(), tenant.clone())));
@@ -42,7 +42,7 @@ pub async fn play() -> Result<()> {
         (acked..=acked + unknown).contains(&value),
         "{acked} increments were acknowledged and {unknown} are unknown, but the value is {value}"
     );
-    ensure!(acked >= TURNS, "it was raised only {acked} times");
+    ensure!(acked >= TURNS, "the counter was incremented only {acked} times");
     fleet.shutdown().await
 }
 
@@ -88,7 +88,7 @@ async fn get(api: &Api, tenant: &str) -> Result<(u64, String)> {
     let level = Some(Level::Linearizable(Linearizable {}));
     let request = GetTenantRequest { tenant: tenant.to_owned(), read: Some(ReadLevel { level }) };
     let answer = api.tenants().get_tenant(patiently(request)).await?.into_inner();
-    let found = answer.tenant.context("no tenant came")?;
+    let found = answer.tenant.context("the response has no tenant")?;
     Ok((found.display_name.parse()?, found.etag))
 }
 

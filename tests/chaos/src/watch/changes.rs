@@ -1,4 +1,4 @@
-//! Makes changes to watch: creates, suspends, resumes and deletes tenants, and fences and unfences a group.
+//! Makes changes for the watchers: creates, suspends, resumes and deletes tenants, and fences and unfences a group.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -37,7 +37,8 @@ fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
             let known = truth.entry(*revision).or_insert_with(|| change.clone());
             ensure!(
                 known == change,
-                "not atomic: {stream} received a different change at revision {revision}: {change:?}, and others {known:?}"
+                "not atomic: {stream} received {change:?} at revision {revision}, \
+                 but others received {known:?}"
             );
         }
     }
@@ -163,7 +164,8 @@ fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
         for (tenant, resolution) in &expected {
             ensure!(
                 after.get(tenant) == Some(resolution),
-                "reliable: {stream} was listed {tenant} at revision {to} as {:?}; revision {from} and the changes since make it {resolution:?}",
+                "reliable: {stream} listed {tenant} at revision {to} as {:?}, \
+                 but the listing at revision {from} plus the later changes gives {resolution:?}",
                 after.get(tenant)
             );
         }

@@ -49,7 +49,7 @@ impl AvailabilityWorkload {
                     written.store(next, Ordering::Relaxed);
                     let found =
                         read(&api, &tenant).await.with_context(|| format!("{slug} could not read"))?;
-                    ensure!(found == next.to_string(), "{slug} wrote {next} and reads {found:?}");
+                    ensure!(found == next.to_string(), "{slug} wrote {next} but read {found:?}");
                     tokio::time::sleep(PAUSE).await;
                 }
                 Ok(())
@@ -65,7 +65,7 @@ impl AvailabilityWorkload {
             done.iter().map(|done| done.load(Ordering::Relaxed)).collect()
         };
         let before = read(&self.done);
-        until("every caller to go on", PROGRESS_TIMEOUT, async || {
+        until("every caller to make progress", PROGRESS_TIMEOUT, async || {
             if let Some(ended) = self.working.try_join_next() {
                 return Ok(Some(ended?));
             }
@@ -76,7 +76,7 @@ impl AvailabilityWorkload {
         .await?
     }
 
-    /// Stops the clients, and returns how many values were written and read back. Fails if any call failed.
+    /// Stops the clients, and returns how many values were written and verified. Fails if any call failed.
     pub async fn end(mut self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.working.join_next().await {
@@ -105,5 +105,5 @@ async fn read(api: &Api, tenant: &str) -> Result<String> {
     });
     request.set_timeout(DEADLINE);
     let answer = api.tenants().get_tenant(request).await?.into_inner();
-    Ok(answer.tenant.context("no tenant came")?.display_name)
+    Ok(answer.tenant.context("the response has no tenant")?.display_name)
 }

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Needed because a connection to a lost host hangs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The accounts whose balance, entries or turnover are not what the transfers add up to, or whose terms have changed.
+/// Counts the accounts whose terms have changed, or whose balance, entries or turnover do not match the transfers.
 const WRONG_ACCOUNTS: &str = "SELECT count(*) FILTER (WHERE NOT (balance = received - paid AND balance = entered \
         AND turnover = paid AND terms = repeat(md5(id::text), 200))) || ' of ' || count(*) \
     FROM public.account a, \
@@ -32,7 +32,7 @@ const WRONG_ACCOUNTS: &str = "SELECT count(*) FILTER (WHERE NOT (balance = recei
 const TRANSFERS: &str = "SELECT string_agg(id || ' ' || number, ',') FROM public.transfer";
 const UNIQUE_VIOLATION: &str = "23505";
 
-/// The folder of the channel that has the accounts.
+/// The folder of the schema channel that creates the accounts.
 pub fn schema() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("bank")
 }

@@ -136,7 +136,7 @@ pub(crate) fn note(
 
 pub(crate) async fn read(api: &Api, id: &str) -> Result<Tenant, tonic::Status> {
     let answer = ask(api, id, Level::Linearizable(Linearizable {})).await?;
-    answer.tenant.ok_or_else(|| tonic::Status::internal("no tenant came"))
+    answer.tenant.ok_or_else(|| tonic::Status::internal("the response has no tenant"))
 }
 
 async fn ask(api: &Api, id: &str, level: Level) -> Result<GetTenantResponse, tonic::Status> {

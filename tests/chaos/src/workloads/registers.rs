@@ -34,7 +34,7 @@ pub type RegisterEvent = Event<Op, OpResult>;
 pub struct LocalRead {
     pub node: u64,
     pub asked_ns: u64,
-    /// `None` if the node does not know its age.
+    /// `None` if the node does not know how old its state is.
     pub age_ns: Option<u64>,
     /// The revision of the node's state.
     pub revision: u64,
@@ -158,7 +158,7 @@ impl Registers {
 
 /// Reads a register, with retries. Returns the start time of the successful attempt, and the tenant.
 async fn with_retries(fleet: &Fleet, id: &str) -> Result<(Instant, Tenant)> {
-    until("an answer of the registry", TIMEOUT, async || {
+    until("a response from the registry", TIMEOUT, async || {
         let started = Instant::now();
         Ok(Some((started, read(fleet.api(), id).await?)))
     })

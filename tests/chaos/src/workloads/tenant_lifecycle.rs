@@ -56,7 +56,7 @@ impl<'a> TenantLifecycle<'a> {
         let Outcome::Acked { operation, .. } = outcome else {
             return Ok(());
         };
-        let again = with_retries(send).await.context("the same request once more")?;
+        let again = with_retries(send).await.context("repeating the request")?;
         ensure!(again.id == operation, "one request made operations {operation} and {}", again.id);
         self.end(&operation).await
     }
@@ -239,8 +239,8 @@ pub async fn ask(
     Ok(())
 }
 
-/// Fences a group until every node and PostgreSQL enforce it, and unfences it until they all serve again.
-/// `login` is that of a tenant in the group.
+/// Fences a group and waits until every node and PostgreSQL enforce the fence. Then unfences it and waits until they
+/// all serve it again. `login` belongs to a tenant in the group.
 pub async fn fence_for_a_while(
     fleet: &Fleet,
     recorder: &Recorder,
@@ -300,7 +300,7 @@ async fn answers_after(
 ) -> Result<()> {
     const EACH: usize = 6;
     let from = recorder.with(|history| history.answers.len());
-    until("answers of every node", OPERATION_TIMEOUT, async || {
+    until("responses from every node", OPERATION_TIMEOUT, async || {
         let counts = recorder.with(|history| {
             let new =
                 history.answers.iter().skip(from).filter(|answer| answer.group == group && wanted(answer));

@@ -107,14 +107,14 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
     let mut lines = BufReader::new(dev.stdout.take().context("no output")?).lines();
     let mut banner = String::new();
     while !banner.contains("Press Ctrl-C to stop") {
-        banner.push_str(&lines.next().context("it ended early")??);
+        banner.push_str(&lines.next().context("`reeve dev` exited early")??);
         banner.push('\n');
     }
     let running = running_in(&home.display().to_string())?;
     let output = Command::new(program("reeve")?).args(command).env("REEVE_CONFIG", &context).output()?;
 
     let pid = dev.id().to_string();
-    ensure!(Command::new("kill").args(["-INT", &pid]).status()?.success(), "no interrupt");
+    ensure!(Command::new("kill").args(["-INT", &pid]).status()?.success(), "cannot send SIGINT");
     let rest: Vec<String> = lines.collect::<Result<_, _>>()?;
     ensure!(dev.wait()?.success(), "{rest:?}");
     ensure!(banner.contains("WARNING"), "{banner}");

@@ -29,7 +29,7 @@ async fn without(odd: u64) -> Result<Fleet> {
 
 /// Waits until one of the remaining nodes reports the divergence.
 async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
-    until("the metric to report it", TIMEOUT, async || {
+    until("the metric to report the divergence", TIMEOUT, async || {
         for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
             if number(node, "reeve_state_differed_last_timestamp_seconds").await? > 0 {
                 return Ok(Some(()));

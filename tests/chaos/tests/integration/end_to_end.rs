@@ -45,7 +45,7 @@ async fn tenants_work_end_to_end() -> Result<()> {
     every_node_accepts_writes_that_reach_postgres(&fleet).await.context("every node accepts writes")?;
     a_request_happens_once(&fleet).await.context("a request is applied once despite a kill")?;
     a_watch_resumes_without_a_gap(&fleet).await.context("a watch resumes without a gap")?;
-    services_notice_nothing(&fleet).await.context("services notice nothing")?;
+    services_notice_nothing(&fleet).await.context("services survive the loss of the leader")?;
     a_node_that_was_away_catches_up(&fleet).await.context("a restarted node catches up")?;
     a_tenant_leaves_without_a_trace(&fleet).await.context("a deleted tenant leaves nothing behind")?;
     fleet.shutdown().await
@@ -87,14 +87,24 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
     let before = tenants::create(fleet.api(), order.clone()).await?;
     let (dead, _) = leader_killed::inject(fleet).await?;
     for node in fleet.nodes().iter().filter(|node| node.id() != dead) {
-        let again = until("the same answer", TIMEOUT, async || {
+        let again = until("the repeated request to succeed", TIMEOUT, async || {
             Ok(Some(tenants::create(&node.api(), order.clone()).await?))
         });
         let again = again.await?;
-        ensure!(again.id == before.id && again.tenant_id == before.tenant_id, "another answer: {}", again.id);
+        ensure!(
+            again.id == before.id && again.tenant_id == before.tenant_id,
+            "the retry got another operation: {}",
+            again.id
+        );
     }
     let other = CreateTenantRequest { slug: "another".into(), ..order };
-    let status = fleet.api().tenants().create_tenant(other).await.err().context("another request passed")?;
+    let status = fleet
+        .api()
+        .tenants()
+        .create_tenant(other)
+        .await
+        .err()
+        .context("a different request with the same id was accepted")?;
     let reason = reeve_client::grpc::reason(&status);
     ensure!(reason == Some(reeve_client::v1::ErrorReason::RequestIdReused), "{status}");
     let ended = tenants::ended(fleet.api(), &before.id, TIMEOUT).await?;
@@ -102,7 +112,7 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
     let request = ListTenantsRequest { page_size: 1000, ..Default::default() };
     let listed = fleet.api().tenants().list_tenants(request).await?.into_inner().tenants;
     let count = listed.iter().filter(|tenant| tenant.slug == "only-one").count();
-    ensure!(count == 1, "{count} tenants of one request");
+    ensure!(count == 1, "one request created {count} tenants");
     leader_killed::mend(fleet, dead).await
 }
 
@@ -204,7 +214,7 @@ async fn services_notice_nothing(fleet: &Fleet) -> Result<()> {
 
 async fn more(served: &AtomicU64) -> Result<()> {
     let from = served.load(Ordering::Relaxed);
-    until("services to go on", TIMEOUT, async || {
+    until("services to make progress", TIMEOUT, async || {
         Ok((served.load(Ordering::Relaxed) > from + 20).then_some(()))
     })
     .await
@@ -221,7 +231,7 @@ async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
     }
     away.start()?;
     fleet.wait_whole().await?;
-    until("one state on every node", TIMEOUT, async || {
+    until("the same state on every node", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {
             let request = GetClusterRequest { read: stale(), with_state_hash: true, content_only: false };
@@ -254,6 +264,6 @@ async fn a_tenant_leaves_without_a_trace(fleet: &Fleet) -> Result<()> {
     ensure!(left.is_empty(), "{left} is left");
     // Its name is free again, and another tenant gets another database.
     let again = onboard(fleet.api(), "only-one", "vn").await?;
-    ensure!(&again != id, "the database of a deleted tenant came back");
+    ensure!(&again != id, "the new tenant reuses the deleted tenant's database");
     Ok(())
 }

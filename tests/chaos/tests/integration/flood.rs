@@ -80,12 +80,12 @@ async fn play(fleet: &Fleet) -> Result<()> {
         bail!(Violation(format!("(term, leader) was {was:?} and became {is:?}")));
     }
     in_time.context("the writes did not finish in time")??;
-    ensure!(resident < RESIDENT_MAX, "node {} holds {resident} bytes", leader.id());
+    ensure!(resident < RESIDENT_MAX, "node {} uses {resident} bytes of memory", leader.id());
     ensure!(counts.rude.load(Relaxed) == 0, "some refusals had no retry delay");
     ensure!(counts.answered.load(Relaxed) > 0, "the flooder itself was never served");
     ensure!(counts.half_open.load(Relaxed) > 0, "no half-open connection was closed");
     for node in fleet.nodes() {
-        ensure!(node.is_running(), "node {} has ended", node.id());
+        ensure!(node.is_running(), "node {} has exited", node.id());
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Resu
     let left = fleet.nodes().iter().filter(|node| node.id() != dead);
     let floods =
         left.map(|node| Flood::begin(node, &flooder, CONNECTIONS / 2, CALLS)).collect::<Result<Vec<_>>>()?;
-    until("the bounds to be reached", TIMEOUT, async || {
+    until("the limits to be reached", TIMEOUT, async || {
         let enough = |flood: &Flood| flood.counts.refused.load(Relaxed) >= REFUSED_MIN;
         Ok(floods.iter().all(enough).then_some(()))
     })
@@ -134,7 +134,7 @@ async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Resu
 /// Shows why consensus has its own thread, by running without it. The mutant makes calls block their thread, so that
 /// the result depends on the flood and not on the machine's speed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_heartbeats_wait_behind_calls_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_delays_heartbeats() -> Result<()> {
     let _lock = SERIAL.lock().await;
     let fleet = registry()
         .node_env("REEVE_MUTANT", "heavy_calls")

@@ -48,7 +48,7 @@ async fn create(apis: &[Api], name: &str) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(TIMEOUT, asking).await.with_context(|| format!("{name} was never made"))?
+    tokio::time::timeout(TIMEOUT, asking).await.with_context(|| format!("{name} was never created"))?
 }
 
 /// Creates regions while faults hit the leader, and then counts them.
@@ -83,10 +83,10 @@ async fn change_is_applied_once_and_every_retry_succeeds() -> Result<()> {
 
 /// The test above must detect nodes that forget request ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_registry_that_forgets_requests_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_forgets_request_ids() -> Result<()> {
     let mutants = registry().node_env("REEVE_MUTANT", "forget_request");
     let mut world = ChaosFleet::start(mutants, SEED).await?;
-    let found = play(&mut world).await.err().context("it was not noticed")?;
+    let found = play(&mut world).await.err().context("the check missed the injected bug")?;
     ensure!(found.to_string().contains("not deduplicated"), "{found:#}");
     world.shutdown().await
 }

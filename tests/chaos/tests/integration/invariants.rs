@@ -79,7 +79,7 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     ensure!(no_role_crosses::verify(history, &seen).is_err(), "a cross-tenant grant is not detected");
     postgres.ask("postgres", "CREATE ROLE t_ffffffffffff NOLOGIN").await?;
     let seen = operations_end::observe(fleet).await?;
-    ensure!(operations_end::verify(history, &seen).is_err(), "an orphan role is not noticed");
+    ensure!(operations_end::verify(history, &seen).is_err(), "an orphan role is not detected");
     Ok(())
 }
 
@@ -146,7 +146,7 @@ async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
 /// Waits until both the services and the lifecycle clients have made progress.
 async fn progress(load: &Load) -> Result<()> {
     let (served, stories) = (load.served.load(Ordering::Relaxed), load.stories.load(Ordering::Relaxed));
-    until("services and stories to go on", TIMEOUT, async || {
+    until("services and lifecycle clients to make progress", TIMEOUT, async || {
         let has_served = load.served.load(Ordering::Relaxed) > served + 5;
         let has_progressed = load.stories.load(Ordering::Relaxed) > stories;
         Ok((has_served && has_progressed).then_some(()))

@@ -67,12 +67,12 @@ async fn watch(node: &Node, after_revision: u64) -> Result<()> {
                             let response = response.freshness.unwrap_or_default();
                             ensure!(
                                 response.stale && response.staleness.is_none(),
-                                "a bookmark: {response:?}"
+                                "a bookmark is not flagged as stale: {response:?}"
                             );
                         }
-                        other => bail!("after {after_revision} a watcher received {other:?}"),
+                        other => bail!("a watch from revision {after_revision} received {other:?}"),
                     },
-                    Ok(None) => bail!("after {after_revision} a watch ended without an error"),
+                    Ok(None) => bail!("a watch from revision {after_revision} ended without an error"),
                     Err(refused) => break refused,
                 }
             }
@@ -81,7 +81,7 @@ async fn watch(node: &Node, after_revision: u64) -> Result<()> {
     };
     let reason = reeve_proto::error::info(&refused).reason;
     let is_elsewhere = matches!(reason, ErrorReason::NoLeader | ErrorReason::NotCaughtUp);
-    ensure!(is_elsewhere, "after {after_revision}: {refused}");
+    ensure!(is_elsewhere, "a watch from revision {after_revision}: {refused}");
     Ok(())
 }
 
@@ -109,7 +109,7 @@ async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<
     let leader = fleet.leader().await?.id();
     let node = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let known = resolve(node, Level::Linearizable(Default::default())).await?;
-    ensure!(!known.stale && known.staleness.is_some(), "before: {known:?}");
+    ensure!(!known.stale && known.staleness.is_some(), "before the restart: {known:?}");
 
     // Restart it with all links to other nodes cut. Clients still reach it.
     node.kill9()?;

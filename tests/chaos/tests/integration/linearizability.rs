@@ -64,7 +64,7 @@ async fn must_be_noticed(nodes: Builder, mutant: &str, faults: &[Fault]) -> Resu
         println!("{mutant}: round {round}\n{found:#}");
         return world.shutdown().await;
     }
-    bail!("{mutant} was not noticed in {ROUNDS_MAX} rounds")
+    bail!("the checks missed the injected bug {mutant} in {ROUNDS_MAX} rounds")
 }
 
 /// Uses the WAN profile, so that neither slow links nor a slow machine triggers an election.
@@ -73,16 +73,16 @@ fn patient() -> Builder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_skips_the_read_index_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_skips_the_read_index() -> Result<()> {
     must_be_noticed(patient(), "read_without_index", &[Fault::SlowEverybody]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revision_that_a_new_leader_reuses_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_reuses_a_revision() -> Result<()> {
     must_be_noticed(registry(), "reuse_revision", &[Fault::Kill(KillTarget::Leader)]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_understates_its_staleness_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_understates_staleness() -> Result<()> {
     must_be_noticed(registry(), "understate_age", &[Fault::Cut(NodeRole::Follower)]).await
 }

@@ -40,7 +40,7 @@ async fn acknowledged_writes_survive_a_power_cut() -> Result<()> {
         let sql = "SELECT count(*) FROM note WHERE hospital = $1 AND text = $2";
         let found: i64 =
             sqlx::query_scalar(sql).bind(slug).bind(ROW).fetch_one(&pool(&fleet, slug).await?).await?;
-        ensure!(found == 1, "{slug} holds its row {found} times");
+        ensure!(found == 1, "{slug} has {found} copies of its row");
     }
     let history = recorder.history();
     operations_end::verify(&history, &operations_end::observe(&fleet).await?)?;

@@ -141,7 +141,7 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
     fill(&ground.fleet).await?;
     let rule = Rule::each("PUT", "partNumber=2", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until("an upload that has come to its second part", TIMEOUT, async || {
+    until("an upload to reach its second part", TIMEOUT, async || {
         Ok((ground.server.failed() > 0).then_some(()))
     })
     .await?;
@@ -186,7 +186,7 @@ async fn paused_leader_that_resumes_its_upload_overwrites_no_backup() -> Result<
     // The new leader stores the backup for the same period, and then the old one resumes its upload.
     ground.one_more(&ground.named(".kept")?).await?;
     old.resume();
-    until("the old leader to find the backup stored", TIMEOUT, async || {
+    until("the old leader to see that the backup exists", TIMEOUT, async || {
         let log = std::fs::read_to_string(old.log())?;
         Ok(log.contains("another node has already stored this backup").then_some(()))
     })
@@ -225,7 +225,7 @@ async fn wrong_key_is_reported_by_every_node_and_fixed_without_a_restart() -> Re
     let before = ground.named(".kept")?;
     ground.one_more(&before).await?;
     for node in ground.fleet.nodes() {
-        until("a node that is well again", TIMEOUT, async || {
+        until("the node to stop reporting the failure", TIMEOUT, async || {
             Ok(node_stats(node).await?.backup_trouble.is_none().then_some(()))
         })
         .await?;

@@ -73,7 +73,7 @@ async fn rolling_upgrade_loses_nothing_and_new_commands_wait_for_the_last_node()
     same_everywhere(&fleet).await?;
     let raises = raises(fleet.api()).await?;
     ensure!(raises == 1, "the version rose {raises} times");
-    println!("{written} acknowledged writes, all there");
+    println!("{written} acknowledged writes, none lost");
     fleet.shutdown().await
 }
 
@@ -194,7 +194,7 @@ async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     same_everywhere(&fleet).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
-        until("a node to read its files again", TIMEOUT, async || {
+        until("the node to finish a scrub", TIMEOUT, async || {
             let last = metric(node, "reeve_data_scrub_last_timestamp_seconds").await?;
             Ok((last != "0").then_some(()))
         })
@@ -222,7 +222,7 @@ async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
         if taken_in.parse().is_ok_and(|count: f64| count > 0.0) {
             break;
         }
-        ensure!(writes < 300, "it always catches up from the log");
+        ensure!(writes < 300, "the node always catches up from the log, never from a snapshot");
     }
     node.stop().await?;
     node.start()?;
@@ -232,7 +232,7 @@ async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
 
 /// The readers must detect a node that skips the read index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_serves_stale_reads() -> Result<()> {
     const ENOUGH: usize = 20_000;
     let fleet = registry()
         .node_env("REEVE_MUTANT", "read_without_index")
@@ -244,19 +244,19 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     let late = leader % 3 + 1;
     fleet.hops().set_between(leader, late, ProxyMode::Delay(BETWEEN));
     let steady = SteadyWorkload::begin_apart(&fleet)?;
-    until("a reader to notice", 3 * TIMEOUT, async || {
+    until("a reader to miss a write", 3 * TIMEOUT, async || {
         Ok((steady.has_failed() || steady.acknowledged() > ENOUGH).then_some(()))
     })
     .await?;
     fleet.hops().heal();
-    let found = steady.end(&fleet).await.err().context("it was not noticed")?;
+    let found = steady.end(&fleet).await.err().context("the readers missed the injected bug")?;
     ensure!(found.to_string().contains("a linearizable read missed"), "{found:#}");
     fleet.shutdown().await
 }
 
 /// The version check must detect a leader that raises the cluster version before the others support it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "raise_alone").start().await?;
     let (is_over, old_left) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(2)));
     let mut watching = watch(&fleet, &old_left, &is_over);
@@ -280,7 +280,7 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     while let Some(rose_early) = watching.join_next().await {
         found |= rose_early?;
     }
-    ensure!(found, "it was not noticed");
+    ensure!(found, "the check missed the injected bug");
     fleet.shutdown().await
 }
 

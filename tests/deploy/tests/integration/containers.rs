@@ -70,7 +70,7 @@ fn follow_guide(stack: &Engine) -> Result<String> {
         stack.sh("admin", command)?;
     }
     let read = commands.into_iter().find(|command| command.contains("SELECT"));
-    Ok(read.context("the guide reads no row")?.to_owned())
+    Ok(read.context("the guide has no SELECT command")?.to_owned())
 }
 
 /// Waits until the group is replicated, and returns the primary.
@@ -97,7 +97,7 @@ fn crash_agent(stack: &Engine, member: &str) -> Result<()> {
     let crashed = stack.sh(member, agent)?;
     stack.sh(member, &format!("kill -KILL {crashed}"))?;
     wait("the next agent", || {
-        ensure!(stack.sh(member, agent)? != crashed, "it still runs");
+        ensure!(stack.sh(member, agent)? != crashed, "the old agent still runs");
         stack.sh(member, "curl -fsS 127.0.0.1:7413/readyz")
     })?;
     ensure!(stack.sh(member, &postmaster)? == before, "PostgreSQL was restarted");

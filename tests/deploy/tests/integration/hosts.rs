@@ -53,7 +53,7 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     })?;
     ensure!(dir.path().join("hospital/n1").join(bootstrap).exists());
     admin.ok(&format!("{second} --out second"))?;
-    ensure!(!dir.path().join("hospital/n1").join(bootstrap).exists(), "the cluster could be created again");
+    ensure!(!dir.path().join("hospital/n1").join(bootstrap).exists(), "bootstrap.json was not removed");
     admin.fails("host join second --dir n1", 4, "`advertise.api` differs")?;
     fs::write(dir.path().join("other.key"), "another key")?;
     admin.fails("host join second --dir n2 --root-key other.key", 4, "holds another key")?;

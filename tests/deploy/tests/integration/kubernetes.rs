@@ -151,7 +151,7 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         let get = &probe["httpGet"];
         if get.is_object() {
             let port = list(&container["ports"]).find(|port| port["name"] == get["port"]);
-            let port = &port.context("a probe's port")?["containerPort"];
+            let port = &port.context("a probe names an unknown port")?["containerPort"];
             probes.push(format!("curl -fsS http://{}:{port}{}", pod.names[1], text(&get["path"])));
         }
     }

@@ -17,7 +17,7 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
     let began = now();
     with_stack(shorten_alert_delays, |stack| {
         stack.create_tenant()?;
-        // A healthy fleet, with a backup, a drill and a switchover in its past.
+        // Run a backup, a drill and a switchover, so that their panels have data.
         stack.reeve("backup create cho-ray")?;
         stack.reeve("backup verify cho-ray --drill")?;
         wait("the first scrapes", || query_has_data(stack, "reeve_tenant_up", began))?;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::fixture::sandbox::{Network, Sandbox, bind, clean_env};
 use crate::fixture::{back_up_and_restore, replicated, repo, run, skip, text, three_voters, tool, wait};
 
-/// The target for the number of commands from installing the packages to the first tenant.
+/// The maximum number of commands from installing the packages to the first tenant.
 const COMMANDS_MAX: usize = 12;
 const NO_CLUSTER: &str = "/etc/postgresql-common/createcluster.d/reeve-agent.conf";
 const POSTMASTER: &str = "head -n 1 /var/lib/reeve-agent/postgres/postmaster.pid";
@@ -84,7 +84,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
                 let (agent, before) = (host.sh(AGENT)?, host.sh(&others)?);
                 host.sh(event)?;
                 wait("the next agent", || {
-                    ensure!(host.sh(AGENT)? != agent, "it still runs");
+                    ensure!(host.sh(AGENT)? != agent, "the old agent still runs");
                     host.sh("systemctl is-active reeve-agent")
                 })?;
                 // Wait for longer than a lease.
@@ -134,7 +134,7 @@ fn index_of(agent: &str) -> Result<usize> {
     Ok(agent.trim_start_matches("db").parse::<usize>()? - 1)
 }
 
-/// Starts systemd with no units but the packages' and empty targets, so that none of this machine's services runs.
+/// Starts systemd with only the packages' units and empty targets, so that none of this machine's services runs.
 fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
     let dir = network.dir().join(format!("n{number}-units"));
     let (vendor, local) = (dir.join("vendor"), dir.join("local"));

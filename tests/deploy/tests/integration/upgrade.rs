@@ -193,7 +193,7 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     Ok(())
 }
 
-/// Changes the tenant with the old CLI, reads the change back, and writes a row, until it is stopped or a call fails.
+/// Changes and resolves the tenant with the old CLI, and writes a row, until it is stopped or a call fails.
 #[derive(Default)]
 struct Load {
     written: AtomicU64,
@@ -237,7 +237,7 @@ impl Drop for Client {
     }
 }
 
-/// All hosts, as folders. Each runs the program that its link `program` names.
+/// All hosts, as folders. Each host runs the target of the symlink `program` in its folder.
 struct Site<'a> {
     dir: &'a Path,
     /// The folder of the last release's programs.

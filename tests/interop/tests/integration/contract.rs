@@ -38,7 +38,7 @@ pub(super) async fn run_with_rust(world: &TestFleet, cases: &[Case]) -> Result<V
             outcome
         }));
     }
-    ensure!(by_fleet > 50, "only {by_fleet} cases went through a fleet");
+    ensure!(by_fleet > 50, "only {by_fleet} cases went through `Fleet::resolve`");
     Ok(seen)
 }
 

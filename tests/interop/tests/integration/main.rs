@@ -42,7 +42,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     for language in LANGUAGES {
         node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
             .await
-            .with_context(|| format!("{language:?}, at a node that is alone"))?;
+            .with_context(|| format!("{language:?}, watching a node without a quorum"))?;
     }
     world.fleet.shutdown().await
 }
@@ -52,7 +52,7 @@ fn service_config() -> PathBuf {
     root().join("deploy/clients/service-config.json")
 }
 
-/// The first arguments of every program. Node verifies a node's identity by the cluster's name, and Python by its host.
+/// The first arguments of every program. Node.js verifies the registry by cluster name, and Python by host name.
 fn connection_args(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
     let mut all = vec![world.nodes().into(), identity.into()];
     if language == Language::Node {

@@ -48,7 +48,7 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     ensure!(failed.is_empty(), "calls failed: {failed:?}");
     ensure!(connected(&output) == [version, version + 1], "{:?}", connected(&output));
     verify_watch(&output, &changes)?;
-    ensure!(holders(world).await? == 0, "it has exited, but still counts as holding a credential");
+    ensure!(holders(world).await? == 0, "the service has exited, but still counts as holding a credential");
     Ok(())
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn leaves_a_node_that_is_alone(
     let others = || world.fleet.nodes().iter().filter(|node| node.id() != first_node);
     let from = service.output()?.len();
     others().for_each(|node| node.pause());
-    let left = service.until("its watch to be given up", |output| {
+    let left = service.until("the service to cancel its watch", |output| {
         let mut all = output[from..].iter();
         all.any(|line| line["kind"] == "broken" && line["code"] == "CANCELLED").then_some(())
     });
@@ -136,7 +136,7 @@ fn names(line: &Value, node: u64) -> bool {
 async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     let from = service.output()?.len();
     for node in world.fleet.nodes() {
-        let description = format!("an answer of node {}", node.id());
+        let description = format!("a response from node {}", node.id());
         let answered = |output: &[Value]| {
             let mut all = output[from..].iter().filter(|line| line["level"] == "linearizable");
             all.any(|line| names(line, node.id())).then_some(())
@@ -165,7 +165,7 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
 /// Waits for a bounded and a linearizable response from other nodes, after output line `from`.
 async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> Result<()> {
     for level in ["bounded", "linearizable"] {
-        let description = format!("{level} answers of the others alone");
+        let description = format!("{level} responses from the other nodes only");
         service.until(&description, |output| answered_without(&output[from..], level, node)).await?;
     }
     Ok(())

@@ -119,7 +119,7 @@ fn report() -> RpcSpec {
             ("report.schema_version", ANY),
             ("report.schema_checksum", ANY),
             ("report.epoch", ANY),
-            // Results count only for a step that is open.
+            // The registry reads these results only if the step is open.
             ("report.backup_taken.*", ANY),
             ("report.database_loaded.*", ANY),
             ("report.schema_changed.*", ANY),

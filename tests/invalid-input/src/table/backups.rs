@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Any number is accepted here; the state machine checks it after the tenant.
+/// Any number is accepted here; the state machine checks it only after it has found the tenant.
 const COUNT: FieldKind = FieldKind::Number(|_| true);
 const INTERVAL: FieldKind = FieldKind::Length(is_length);
 const KEY: FieldKind = FieldKind::Text(|text| is_visible(text, 1, 1024));

@@ -42,7 +42,7 @@ pub(super) fn specs(values: &FleetValues) -> Vec<RpcSpec> {
         spec(
             "IdentityService/CreateEnrollmentToken",
             Caller::Admin,
-            // The unknown tenant ends the call before the issuer is contacted.
+            // The call fails on the unknown tenant before the issuer is contacted.
             json!({"name": "pods", "tenants": ["unknown"], "oidc": {"issuer": "http://127.0.0.1:1", "subjects": ["a"]}}),
             refused(Reason::TenantNotFound),
             vec![

@@ -34,7 +34,7 @@ use crate::rejection::{self, BaselineOutcome};
 
 /// One RPC's row in the table.
 pub struct RpcSpec {
-    /// Such as `TenantService/CreateTenant`. An agent's session has a row for each message, named after a `#`.
+    /// Such as `TenantService/CreateTenant`. An agent's session has a row for each message: `…/Session#hello`.
     pub call: &'static str,
     pub who: Caller,
     /// The sample request, in protobuf's JSON form.

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use crate::{ChangeDetector, Tally};
 
-/// Sizes in bytes that exceed the limit of an ordinary request, an unauthenticated one and a schema push.
+/// Sizes in bytes over the limits for an ordinary request, an unauthenticated one and a schema push, in that order.
 const TOO_LONG: usize = 1_100_000;
 const TOO_LONG_JOINER: usize = 70_000;
 const TOO_LONG_PUSH: usize = 4_200_000;

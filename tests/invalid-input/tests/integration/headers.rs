@@ -65,7 +65,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         let seen = raw(world, &headers).await;
         let faults = match &seen {
             Ok(seen) if *seen == wanted => Vec::new(),
-            Ok(seen) => vec![format!("{seen}, and {wanted} was expected")],
+            Ok(seen) => vec![format!("expected {wanted}, got {seen}")],
             Err(error) => vec![format!("{error:#}")],
         };
         note(watch, tally, &format!("raw: {name}"), faults, &format!("{seen:?}")).await?;
@@ -74,7 +74,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         let seen = speak(world, &call).await;
         let faults = match &seen {
             Ok(seen) if seen == call.expected => Vec::new(),
-            Ok(seen) => vec![format!("{seen:?}, and {:?} was expected", call.expected)],
+            Ok(seen) => vec![format!("expected {:?}, got {seen:?}", call.expected)],
             Err(error) => vec![format!("{error:#}")],
         };
         note(watch, tally, &format!("HTTP/2: {}", call.name), faults, &format!("{seen:?}")).await?;
@@ -135,7 +135,7 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
         ("an authority with a NUL", RESET, with(3, (b":authority", b"a\0b"))),
         ("no method", RESET, good[1..].to_vec()),
         ("no path", RESET, with(2, (b"x-path", b"/"))),
-        ("a path out of the folder", ANSWERED, with(2, (b":path", b"/../../etc/passwd"))),
+        ("a path traversal", ANSWERED, with(2, (b":path", b"/../../etc/passwd"))),
         ("a path with a line end", RESET, with(2, (b":path", b"/a\r\nb"))),
         ("an invalid path", RESET, with(2, (b":path", b"a b"))),
         ("a GET", ANSWERED, with(0, (b":method", b"GET"))),
@@ -153,7 +153,7 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
         ("a negative content length", RESET, and((b"content-length", b"-1"))),
         ("binary that is not base64", ANSWERED, and((b"x-tenant-bin", b"!!!"))),
         ("an unknown encoding", ANSWERED, and((b"grpc-encoding", b"nonsense"))),
-        ("a hundred thousand letters", SENT_AWAY, and((b"x-tenant", &LONG))),
+        ("a value of 100,000 bytes", SENT_AWAY, and((b"x-tenant", &LONG))),
     ]
 }
 
@@ -175,7 +175,7 @@ fn spoken() -> Vec<HeaderCase> {
     let not_offered = "200 12 NOT_OFFERED";
     vec![
         plain("no claim", bad),
-        HeaderCase { path: "/../../etc/passwd", ..plain("a path out of the folder", not_offered) },
+        HeaderCase { path: "/../../etc/passwd", ..plain("a path traversal", not_offered) },
         HeaderCase { method: Method::GET, ..plain("a GET", "405") },
         content("another content type", "415", b"text/html"),
         content("the content type of an HTML form", "415", b"application/x-www-form-urlencoded"),
@@ -212,7 +212,7 @@ async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
 /// Sends one call as raw frames, and waits for a response, a stream reset or the end of the connection.
 async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> {
     let dial = connector(&world.service, ExpectedNode::AnyNode)?;
-    let (host, port) = world.target_address.rsplit_once(':').context("an address")?;
+    let (host, port) = world.target_address.rsplit_once(':').context("the address has no port")?;
     let mut tls = dial.dial(host, port.parse()?).await?;
     let block: Vec<u8> = headers.iter().flat_map(|header| literal(*header)).collect();
     let mut sent = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[])].concat();

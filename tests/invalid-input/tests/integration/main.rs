@@ -87,10 +87,10 @@ async fn invalid_input_is_rejected_with_its_field_and_changes_nothing() -> Resul
         let odd = log.lines().find(|line| line.contains("panicked at"));
         tally.faults.extend(odd.map(|line| format!("{}: {line}", path.display())));
     }
-    eprintln!("{} rows", tally.rows);
+    eprintln!("{} cases", tally.rows);
     ensure!(
         tally.faults.is_empty(),
-        "{} of {} rows:\n{}",
+        "{} failures in {} cases:\n{}",
         tally.faults.len(),
         tally.rows,
         tally.faults.join("\n")

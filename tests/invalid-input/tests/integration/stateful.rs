@@ -191,7 +191,7 @@ impl StatefulCases<'_> {
             ..Default::default()
         };
         let missing = Expect::Reason(Reason::ConfirmationMissing);
-        self.refused("another tenant's name to confirm", missing, tenants.delete_tenant(delete)).await
+        self.refused("a confirmation with the wrong name", missing, tenants.delete_tenant(delete)).await
     }
 
     async fn pages(&mut self) -> Result<()> {

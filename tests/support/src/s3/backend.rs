@@ -1,4 +1,4 @@
-//! The S3 operations: delegates to s3s-fs, and adds the listing of uploads in progress that it lacks.
+//! The S3 operations: delegates to s3s-fs, and also lists multipart uploads, which s3s-fs cannot do.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -69,7 +69,7 @@ impl PacketLoss {
         while loss.rules().is_none_or(|rules| !rules.contains(" sport ")) {
             ensure!(
                 Instant::now() < end && is_there(&loss.nft),
-                "nft did not take its rules; it needs root, and a kernel with nf_tables"
+                "nft did not install the rules; it needs root, and a kernel with nf_tables"
             );
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -106,7 +106,7 @@ impl Drop for PacketLoss {
         // Closing its input ends nft, which removes its table.
         drop(self.nft.stdin.take());
         if let Err(error) = self.nft.wait() {
-            eprintln!("packets may go on being lost: {error}");
+            eprintln!("cannot wait for nft to exit, so it may still drop packets: {error}");
         }
     }
 }

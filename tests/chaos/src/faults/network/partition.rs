@@ -1,4 +1,4 @@
-//! Cuts links between nodes: both ways, one way, all but one node's, or intermittently.
+//! Cuts links between nodes: in both directions, in one direction, or intermittently.
 //!
 //! Clients still reach every node, including a partitioned leader, unless it is isolated.
 

@@ -35,7 +35,8 @@ impl MemoryCgroup {
         std::fs::create_dir(&group)
             .context("cannot create a memory cgroup; that needs root, outside a container")?;
         let made = MemoryCgroup { group, counts };
-        std::fs::write(made.group.join(limit), LEFT_BYTES.to_string()).context("its limit cannot be set")?;
+        std::fs::write(made.group.join(limit), LEFT_BYTES.to_string())
+            .context("cannot set the memory limit")?;
         // Disable swap, or the process would only slow down.
         let swap = if is_first { "memory.swappiness" } else { "memory.swap.max" };
         std::fs::write(made.group.join(swap), "0").ok();
@@ -65,7 +66,7 @@ impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // A cgroup that still has a process cannot be removed, and stays until a reboot.
         if let Err(error) = std::fs::remove_dir(&self.group) {
-            eprintln!("{} stays: {error}", self.group.display());
+            eprintln!("cannot remove {}: {error}", self.group.display());
         }
     }
 }

@@ -18,7 +18,7 @@ pub async fn play() -> Result<()> {
     }
     callers.progress().await?;
     let done = callers.end().await?;
-    println!("{done} values written and read back");
+    println!("{done} values written and verified");
     nodes_agree::hold(&fleet).await?;
     fleet.shutdown().await
 }

@@ -39,7 +39,7 @@ async fn run(node: &Node) -> Result<Output> {
     let mut command = tokio::process::Command::new(registry_program()?);
     let command = command.arg("--config").arg(node.config()).arg("run");
     let ended = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
-    Ok(ended.context("it runs on")??)
+    Ok(ended.context("the second process did not exit")??)
 }
 
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

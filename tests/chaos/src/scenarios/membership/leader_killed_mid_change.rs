@@ -1,4 +1,4 @@
-//! The leader is killed before it has committed the promotion of a node, and the removal of one.
+//! The leader is killed before it commits a node's promotion, and again before it commits a node's removal.
 //!
 //! The next leader finishes each change, and responses stay linearizable.
 
@@ -52,7 +52,7 @@ pub async fn play() -> Result<()> {
 
 /// Kills the leader once it has begun this change of a node, waits for another leader, and starts the old one again.
 ///
-/// Returns the node's role as the old leader last saw it. Until the change is committed, that is a learner.
+/// Returns the node's role as the old leader last saw it. Until a promotion is committed, the node is a learner.
 async fn kill_leader_during(world: &mut ChaosFleet, change: &str, node: u64) -> Result<Option<Role>> {
     let id = world.id(NodeRole::Leader).await?;
     let (leader, hops) = (world.fleet.node(id)?, world.fleet.hops());

@@ -1,4 +1,4 @@
-//! The leader is removed, twice: clients continue, its id never returns, and responses stay linearizable.
+//! The leader is removed, twice: clients continue, no id is reused, and responses stay linearizable.
 
 use anyhow::{Result, ensure};
 

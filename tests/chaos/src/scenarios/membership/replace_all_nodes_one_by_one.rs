@@ -18,7 +18,7 @@ pub async fn play() -> Result<()> {
     for gone in 1..=3 {
         callers.progress().await?;
         let added = fleet.add_node().await?.id();
-        ensure!(added == gone + 3, "node {added} has an id that was not planned");
+        ensure!(added == gone + 3, "the new node has the unexpected id {added}");
         fleet.wait_whole().await?;
         callers.progress().await?;
         fleet.remove_node(gone).await?;
@@ -26,7 +26,7 @@ pub async fn play() -> Result<()> {
     }
     callers.progress().await?;
     let done = callers.end().await?;
-    println!("{done} values written and read back");
+    println!("{done} values written and verified");
 
     nodes_agree::hold(&fleet).await?;
     let cluster = fleet.api().cluster().get_cluster(GetClusterRequest::default()).await?;

@@ -39,6 +39,6 @@ pub async fn play() -> Result<()> {
     }
     callers.progress().await?;
     let done = callers.end().await?;
-    println!("{done} values written and read back");
+    println!("{done} values written and verified");
     fleet.shutdown().await
 }

@@ -44,7 +44,7 @@ pub async fn play() -> Result<()> {
         node.start()?;
 
         let snapshots = node.data_dir().join("snapshots");
-        until("half a snapshot", TIMEOUT, async || {
+        until("a snapshot transfer in progress", TIMEOUT, async || {
             if !is_coming(&snapshots, before)? {
                 return Ok(None);
             }
@@ -79,7 +79,7 @@ async fn applied(world: &ChaosFleet) -> Result<u64> {
 }
 
 async fn goes_on(world: &ChaosFleet, upto: u64) -> Result<()> {
-    until("the others to go on", TIMEOUT, async || Ok((applied(world).await? >= upto).then_some(()))).await
+    until("the log to advance", TIMEOUT, async || Ok((applied(world).await? >= upto).then_some(()))).await
 }
 
 /// Whether the node is receiving a snapshot: it has a partial snapshot file with an index above `had`.

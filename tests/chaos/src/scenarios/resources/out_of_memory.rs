@@ -30,11 +30,11 @@ pub async fn play() -> Result<()> {
             let group = MemoryCgroup::around(node)?;
             until("the node to be OOM-killed", TIMEOUT, async || Ok((!node.is_running()).then_some(())))
                 .await?;
-            ensure!(node.exit_code().is_none(), "it ended by itself: {:?}", node.exit_code());
+            ensure!(node.exit_code().is_none(), "the node exited by itself: {:?}", node.exit_code());
             ensure!(group.ended()? > 0, "it was not killed by the OOM killer");
             drop(group);
             node.start()?;
-            world.fleet.wait_whole().await.context("when it has memory again")?;
+            world.fleet.wait_whole().await.context("after the memory limit was removed")?;
         }
         Ok(())
     })

@@ -1,6 +1,6 @@
 //! The leader, then a follower, runs for only a tenth of the time.
 //!
-//! Responses stay correct, callers wait instead of filling its memory, and it converges to the same state.
+//! Responses stay correct, requests do not pile up in the slow node's memory, and all nodes reach the same state.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub async fn play() -> Result<()> {
             slow::inject(world, who, LONG).await?;
             for node in world.fleet.nodes() {
                 let resident = resident_bytes(node)?;
-                ensure!(resident < RESIDENT_MAX, "node {} holds {resident} bytes", node.id());
+                ensure!(resident < RESIDENT_MAX, "node {} uses {resident} bytes of memory", node.id());
             }
             world.fleet.wait_whole().await?;
         }

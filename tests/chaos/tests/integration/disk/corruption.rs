@@ -93,7 +93,7 @@ async fn cluster(node: &Node) -> Result<GetClusterResponse> {
 }
 
 async fn same_everywhere(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", TIMEOUT, async || {
+    until("the same state on every node", TIMEOUT, async || {
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let cluster = cluster(node).await?;
@@ -181,7 +181,7 @@ async fn block_corrupted_at_run_time_is_reported_and_fetched_again() -> Result<(
     let victim = follower(&fleet).await?;
     let blocks = victim.data_dir().join("archive/blocks");
     flip(&blocks, used(&blocks)? / 2, 3)?;
-    until("the damage to be named", TIMEOUT, async || {
+    until("the damage to be logged", TIMEOUT, async || {
         let text = log(victim)?;
         Ok((text.contains(DAMAGE) && text.contains("archive/blocks, from byte")).then_some(()))
     })
@@ -237,7 +237,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     })
     .await?;
     let since = "reeve_data_damage_last_timestamp_seconds{part=\"snapshots\"}";
-    until("the metric to report it", TIMEOUT, async || {
+    until("the metric to report the damage", TIMEOUT, async || {
         Ok((metric(victim, since).await? != "0").then_some(()))
     })
     .await?;
@@ -245,7 +245,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     let parts: Vec<_> = stats.damages.iter().map(|damage| &damage.part).collect();
     ensure!(parts == ["snapshots"], "{parts:?}");
     let text = log(victim)?;
-    let named = newest.file_name().context("a name")?.to_string_lossy().into_owned();
+    let named = newest.file_name().context("no file name")?.to_string_lossy().into_owned();
     ensure!(
         text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"),
         "the log does not name the damaged snapshot"
@@ -259,7 +259,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     flip(&newest, 20, 4)?;
     victim.start()?;
     fleet.wait_whole().await?;
-    ensure!(newest.with_extension("damaged").exists(), "it is not set aside");
+    ensure!(newest.with_extension("damaged").exists(), "the damaged snapshot was not set aside");
     write(&fleet, "after", 3).await?;
     same_everywhere(&fleet).await?;
     audit_chain_whole::hold(&fleet).await?;

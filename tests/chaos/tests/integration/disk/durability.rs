@@ -42,14 +42,14 @@ async fn write(fleet: &Fleet, name: &str) -> Result<()> {
 async fn no_write_is_acknowledged_before_a_majority_has_flushed() -> Result<()> {
     let fleet = registry().start().await?;
     let early = early_answers(&fleet, WRITES, SLOW).await?;
-    ensure!(early == 0, "{early} of {WRITES} answers were early");
+    ensure!(early == 0, "{early} of {WRITES} writes were acknowledged before a majority had flushed");
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_answers_before_its_flush_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_answers_before_the_flush() -> Result<()> {
     let fleet = registry().node_env("REEVE_MUTANT", "answer_before_flush").start().await?;
-    ensure!(early_answers(&fleet, 2, STANDSTILL).await? > 0, "the mutant was not noticed");
+    ensure!(early_answers(&fleet, 2, STANDSTILL).await? > 0, "the check missed the injected bug");
     fleet.shutdown().await
 }
 
@@ -101,7 +101,7 @@ async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
     ensure!(log.contains("flush") && log.contains("Input/output error"), "its log does not give the reason");
     let calls = trace.end()?;
     let flushes: Vec<_> = calls.iter().filter(|call| call.path.ends_with(".wal")).collect();
-    ensure!(flushes.len() == 1 && !flushes[0].is_ok, "it was tried again: {flushes:?}");
+    ensure!(flushes.len() == 1 && !flushes[0].is_ok, "the flush was retried: {flushes:?}");
 
     victim.start()?;
     fleet.wait_whole().await?;
@@ -130,7 +130,7 @@ async fn archive_index_flush_without_space_is_not_retried_and_drops_the_page_cac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_that_is_tried_again_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_retries_a_flush() -> Result<()> {
     let planted = snapshotting().node_env("REEVE_MUTANT", "sync_again");
     let failed = fail_archive(planted, "sled/db", "fdatasync:error=ENOSPC").await?;
     ensure!(failed.tries > 1, "{failed:?}");
@@ -168,7 +168,7 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
     for n in 0..WRITES {
         write(&fleet, &format!("while-{n}")).await?;
     }
-    let log = until("a node to end, or to try again", TIMEOUT, async || {
+    let log = until("the node to exit or to retry the flush", TIMEOUT, async || {
         let has_ended = !victim.is_running();
         let log = std::fs::read_to_string(victim.log())?;
         Ok((has_ended || log.matches("cannot create a snapshot").count() > 1).then_some(log))
@@ -241,7 +241,7 @@ async fn restoring_an_old_copy_of_a_nodes_folder_loses_no_acknowledged_write() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_trusts_its_restored_folder_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_trusts_a_restored_folder() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "believe_folder");
     let noticed = restore_an_old_copy_of_a_folder(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
@@ -300,8 +300,10 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     refuses(victim, "was rolled back").await?;
 
     up.start()?;
-    until("changes again", TIMEOUT, async || Ok(make_region(third, "after").await.is_ok().then_some(())))
-        .await?;
+    until("writes to succeed again", TIMEOUT, async || {
+        Ok(make_region(third, "after").await.is_ok().then_some(()))
+    })
+    .await?;
     let there = regions(third).await?;
     for name in acked {
         ensure!(there.contains(&name), "{name} is gone: {there:?}");

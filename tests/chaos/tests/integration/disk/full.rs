@@ -115,16 +115,19 @@ async fn writes_are_refused_while_a_majority_of_disks_is_full_and_resume_afterwa
     })
     .await?;
     let reason = refused.downcast_ref::<Status>().and_then(reeve_client::grpc::reason);
-    ensure!(reason == Some(ErrorReason::DiskFull), "another refusal: {refused:#}");
+    ensure!(reason == Some(ErrorReason::DiskFull), "unexpected refusal: {refused:#}");
     for node in fleet.nodes() {
         cluster(node).await.with_context(|| format!("reading at node {}", node.id()))?;
-        ensure!(node.is_running(), "node {} has ended", node.id());
+        ensure!(node.is_running(), "node {} has exited", node.id());
     }
 
     // With free space, writes resume without intervention, and all nodes converge.
     disks[first.id() as usize - 1].clear()?;
     disks[second.id() as usize - 1].clear()?;
-    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
+    until("writes to succeed again", TIMEOUT, async || {
+        Ok(write(&fleet, "after").await.is_ok().then_some(()))
+    })
+    .await?;
     nodes_agree::hold(&fleet).await?;
     for node in [first, second] {
         wait_for(node, "reeve_disk_full", "0").await?;
@@ -180,7 +183,10 @@ async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
     for disk in &disks {
         disk.clear()?;
     }
-    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
+    until("writes to succeed again", TIMEOUT, async || {
+        Ok(write(&fleet, "after").await.is_ok().then_some(()))
+    })
+    .await?;
     // Wait for every node, because writes resume as soon as a majority has noticed its free space.
     for node in fleet.nodes() {
         wait_for(node, "reeve_disk_full", "0").await?;
@@ -191,7 +197,7 @@ async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
     }
     nodes_agree::hold(&fleet).await?;
     for node in fleet.nodes() {
-        until("a snapshot of what came later", TIMEOUT, async || {
+        until("a snapshot with the later writes", TIMEOUT, async || {
             Ok((newest_snapshot(node)? > applied).then_some(()))
         })
         .await?;
@@ -217,7 +223,7 @@ async fn write_refused_for_a_full_disk_is_never_applied() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_refuses_a_write_already_in_its_log_is_noticed() -> Result<()> {
+async fn check_catches_injected_bug_that_refuses_a_write_already_in_the_log() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "refuse_blindly");
     let noticed = refused_writes_are_not_applied(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
@@ -252,7 +258,10 @@ async fn refused_writes_are_not_applied(registry: Builder) -> Result<()> {
     for disk in full {
         disk.clear()?;
     }
-    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
+    until("writes to succeed again", TIMEOUT, async || {
+        Ok(write(&fleet, "after").await.is_ok().then_some(()))
+    })
+    .await?;
     let made = regions(&fleet).await?;
     for name in refused {
         ensure!(!made.contains(&name), "{name} was refused but was applied: {made:?}");
@@ -317,7 +326,7 @@ async fn agent_step_finished_while_disks_are_full_is_neither_lost_nor_repeated()
 
     held.release()?;
     let databases = format!("SELECT count(*) FROM pg_database WHERE datname = '{}'", begun.tenant_id);
-    until("its database", TIMEOUT, async || {
+    until("the tenant's database", TIMEOUT, async || {
         Ok((held.ask("postgres", &databases).await? == "1").then_some(()))
     })
     .await?;
@@ -351,7 +360,7 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
     let leader = fleet.leader().await?.id();
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let (disk, ballast) = (&disks[victim.id() as usize - 1], victim.data_dir().join("ballast"));
-    until("its ballast", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
+    until("the ballast file", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
     victim.kill9()?;
     disk.fill(0)?;
     victim.start()?;
@@ -363,7 +372,7 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
 
     disk.clear()?;
     nodes_agree::hold(&fleet).await?;
-    until("its ballast again", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
+    until("the ballast file to be recreated", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
     fleet.shutdown().await
 }
 
@@ -381,11 +390,11 @@ async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()
     write_until_another_leads(&fleet, slow).await?;
     let log = std::fs::read_to_string(slow.log())?;
     if !log.contains("this node's disk is full or slow") {
-        bail!("it lost leadership for another reason");
+        bail!("the node lost leadership for another reason");
     }
     trace.end()?;
     let mut written = 0;
-    until("a disk that is well again", TIMEOUT, async || {
+    until("the disk to count as fast again", TIMEOUT, async || {
         written += 1;
         write(&fleet, &format!("then-{written}")).await?;
         Ok((metric(slow, "reeve_disk_slow").await? == "0").then_some(()))

@@ -103,7 +103,7 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
     let response = fleet.api().tenants().set_allowlist(allowlist).await?;
     wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
     let hba = |agent: &Agent| std::fs::read_to_string(agent.postgres().data_dir().join("pg_hba.conf"));
-    until("the same rules on both members", TIMEOUT, async || {
+    until("the same pg_hba.conf on both members", TIMEOUT, async || {
         let rules = hba(standby)?;
         ensure!(rules.contains("192.0.2.0/24") && rules == hba(primary)?, "{rules}");
         Ok(Some(()))
@@ -129,7 +129,7 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
     switch_over(&fleet, standby).await?;
     scan(&fleet, "rotated").await?;
     wait_refused(standby, &logins[1]).await?;
-    until("checks on the new primary alone", TIMEOUT, async || {
+    until("only the new primary to run isolation checks", TIMEOUT, async || {
         for (agent, checks) in [(&**standby, true), (primary, false)] {
             let page = http::get(&agent.http()?, "/metrics").await?;
             let has_round = !page.contains("reeve_isolation_audit_last_timestamp_seconds 0\n");

@@ -100,7 +100,11 @@ async fn a_member_in_another_region_is_promoted_only_by_a_person() -> Result<()>
     ensure!(standby.role() == MemberRole::Standby && !standby.in_quorum, "{standby:?}");
 
     let without_consent = Action::Failover(Failover { to: remote.name().to_owned(), ..Default::default() });
-    let refusal = group.manage(without_consent).await.err().context("it was accepted")?;
+    let refusal = group
+        .manage(without_consent)
+        .await
+        .err()
+        .context("a failover without consent to data loss was accepted")?;
     ensure!(refusal.message().contains("loss of data"), "{refusal}");
     group.manage(forced_failover(remote.name())).await?;
     ensure!(group.wait_failover(&primary).await? == remote.name());

@@ -10,7 +10,7 @@ use reeve_local::ProxyMode;
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_agent_keeps_its_primary_and_the_guard_stops_that_of_a_dead_agent() -> Result<()> {
+async fn primary_survives_an_agent_restart_but_the_guard_stops_it_if_the_agent_stays_dead() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
     primary.agent.kill9()?;

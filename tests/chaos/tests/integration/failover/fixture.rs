@@ -196,7 +196,7 @@ impl LoadedGroup {
 
     /// Waits until the writers and the sampler have written on a later primary, and returns its name.
     pub async fn wait_failover(&self, old: &Primary) -> Result<String> {
-        let what = format!("a successor of {}", old.name());
+        let what = format!("a successor to {}", old.name());
         let waited = until(&what, TIMEOUT, async || {
             let row = self.writers.last_acked().filter(|row| row.timeline > old.timeline);
             row.ok_or_else(|| self.last_error())?;

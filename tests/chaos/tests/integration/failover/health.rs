@@ -41,7 +41,10 @@ async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     ensure!(fs::read_to_string(standby.log())?.contains("promoted or started by hand"));
     let healed = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let healed = healed.await?;
-    ensure!(healed.diverged == before.diverged, "WAL without a commit is reported: {healed:?}");
+    ensure!(
+        healed.diverged == before.diverged,
+        "diverged WAL was reported although it has no commit: {healed:?}"
+    );
     Ok(())
 }
 
@@ -65,8 +68,8 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Hangs only the postmaster, so sessions and standbys keep working. The test also creates an unlogged sequence just
-/// before, and checks that the successor can use it although no restartpoint has followed.
+/// Hangs only the postmaster, so sessions and standbys keep working. Just before that, it creates an unlogged
+/// sequence, which the successor must be able to use although it has made no restartpoint since.
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -139,7 +142,7 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
     let startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
     suspend(stuck.ask("postgres", startup).await?.parse()?)?;
     suspend(hung.pid().context("no postmaster")?)?;
-    until("both to restart", TIMEOUT, async || {
+    until("both standbys to restart", TIMEOUT, async || {
         Ok((hung.pid() != before[0] && stuck.pid() != before[1]).then_some(()))
     })
     .await?;
@@ -170,7 +173,7 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
     wait_cloned(&group, &marker).await?;
     let has_commit =
         |member: &MemberReplication| member.diverged.as_ref().is_some_and(|wal| wal.commits == Some(1));
-    group.wait_member(standby.name(), "to report its commit", has_commit).await?;
+    group.wait_member(standby.name(), "to report its diverged commit", has_commit).await?;
     group.finish().await
 }
 
@@ -195,7 +198,7 @@ async fn overrides_are_reset(group: &LoadedGroup) -> Result<()> {
             postgres.ask("postgres", statement).await?;
             postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
         }
-        until("only work_mem to stay", TIMEOUT, async || {
+        until("all overrides but work_mem to be reset", TIMEOUT, async || {
             let altered = "SELECT string_agg(name, ' ') FROM pg_settings WHERE sourcefile LIKE '%auto.conf'";
             let altered = postgres.ask("postgres", altered).await?;
             ensure!(altered == "work_mem", "{altered}");
@@ -295,7 +298,7 @@ async fn wait_fenced(group: &LoadedGroup, standby: &Agent, why: &str) -> Result<
     let is_fenced =
         |member: &MemberReplication| member.unhealthy && !member.readable && member.error.contains(why);
     group.wait_member(standby.name(), why, is_fenced).await?;
-    until("its tenants to be refused", TIMEOUT, async || {
+    until("the standby to refuse tenants' logins", TIMEOUT, async || {
         let rules = fs::read_to_string(standby.postgres().data_dir().join("pg_hba.conf"))?;
         Ok((!rules.contains(&group.database)).then_some(()))
     })

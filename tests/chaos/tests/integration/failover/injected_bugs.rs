@@ -8,7 +8,7 @@ use reeve_local::until;
 use super::fixture::{LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_ignores_its_lease_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_ignores_the_lease() -> Result<()> {
     let group = LoadedGroup::start(builder().agent_env("REEVE_MUTANT", "ignore_lease")).await?;
     let primary = group.recover().await?;
     group.fleet.cut_from_registry(primary.name());
@@ -23,14 +23,14 @@ async fn a_primary_that_ignores_its_lease_is_found() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_whose_commits_skip_the_quorum_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_commits_without_the_quorum() -> Result<()> {
     let group = LoadedGroup::start(builder().agent_env("REEVE_MUTANT", "async_commits")).await?;
     let primary = group.recover().await?;
     group.fleet.cut_from_peers(primary.name())?;
     group.wait_write().await?;
     group.fleet.lose_host(primary.name())?;
     group.wait_failover(&primary).await?;
-    let found = group.recover().await.err().context("the loss was not noticed")?;
+    let found = group.recover().await.err().context("the check missed the lost rows")?;
     ensure!(is_broken(&found) && found.to_string().contains("acked_rows_survive"), "{found:#}");
     group.shutdown().await
 }

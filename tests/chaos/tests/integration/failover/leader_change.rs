@@ -32,7 +32,7 @@ async fn join_member(fleet: &Fleet, name: &str, node: &str) -> Result<(Api, Cred
     let hosts = ["127.0.0.1".to_owned()];
     let joined = join::join_agent(&fleet.addresses(), &token, &own, &postgres, &hosts).await?;
     let api = Api::connect(&[node.to_owned()], &joined.identity.credentials)?;
-    until("its facts to be stored", TIMEOUT, async || {
+    until("the member to be ready", TIMEOUT, async || {
         heartbeat(&api, 0).await?;
         let request = v1::GetGroupRequest { group: GROUP.into(), ..Default::default() };
         let group = fleet.api().groups().get_group(request).await?.into_inner().group;

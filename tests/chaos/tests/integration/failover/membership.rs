@@ -52,7 +52,7 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     group.finish().await
 }
 
-/// Loses the current primary's host. That may not be the primary from when the group was last healthy.
+/// Simulates the loss of the current primary's host. The primary may have changed since `earlier` was recorded.
 async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
     let now = group.sampler.samples().pop().map(|sample| sample.member);
     group.fleet.lose_host(now.as_deref().unwrap_or(earlier.name()))?;

@@ -28,7 +28,8 @@ async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result
     ensure!(kept.bytes > 0 && contains(Path::new(&kept.path), DIVERGED)?, "the row is not in {kept:?}");
     ensure!(kept.commits.is_some_and(|commits| commits > 0), "{kept:?}");
     std::fs::remove_dir_all(&kept.path)?;
-    let forgotten = group.wait_member(old.name(), "to end its report", |member| member.diverged.is_none());
+    let forgotten =
+        group.wait_member(old.name(), "to stop reporting WAL", |member| member.diverged.is_none());
     forgotten.await?;
     group.finish().await
 }
@@ -92,7 +93,10 @@ async fn stall_rewind(group: &LoadedGroup, table: &str) -> Result<(Primary, Stri
     until("pg_rewind to create a file", TIMEOUT, async || Ok(data_dir.join(&file).exists().then_some(())))
         .await?;
     link.set(ProxyMode::Freeze);
-    ensure!(!data_dir.join("backup_label").exists(), "pg_rewind has ended, or this is a clone");
+    ensure!(
+        !data_dir.join("backup_label").exists(),
+        "pg_rewind has already finished, or the member was cloned instead"
+    );
     Ok((old, source))
 }
 

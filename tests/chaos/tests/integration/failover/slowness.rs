@@ -1,4 +1,4 @@
-//! A distant registry, slow disks and a starved CPU delay failovers, onboardings and backups, and stop none.
+//! Failovers, onboardings and backups still finish with a distant registry, slow disks or a starved CPU.
 
 use std::time::{Duration, Instant};
 

@@ -72,7 +72,7 @@ async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a
         until("the agent", TIMEOUT, async || http::get(&agent.http()?, "/livez").await.map(Some)).await?;
         ensure!(connect(agent, &suspended).await.is_err(), "{file} {damage:?}");
         if file != "doors.json" {
-            connect(agent, &active).await.context("it must recover without the registry")?;
+            connect(agent, &active).await.context("the agent must recover without the registry")?;
         }
         fleet.restore_host(GROUP)?;
         open(agent, &active).await.context(file)?;
@@ -86,7 +86,7 @@ async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a
     fs::rename(data_dir, &away)?;
     agent.start()?;
     wait_logged(agent, "is empty, but this server has tenants", 0).await?;
-    ensure!(!data_dir.exists(), "it created an instance");
+    ensure!(!data_dir.exists(), "the agent created a new PostgreSQL instance");
     fs::rename(&away, data_dir)?;
     open(agent, &active).await?;
     fleet.shutdown().await
@@ -130,7 +130,7 @@ async fn round(
     // Meanwhile the sampler tries to write on each member. The recovery below checks its samples.
     tokio::time::sleep(BEYOND_LEASE).await;
     for agent in fleet.agents() {
-        ensure!(connect(agent, suspended).await.is_err(), "{} admits it", agent.name());
+        ensure!(connect(agent, suspended).await.is_err(), "{} admits the suspended tenant", agent.name());
     }
     for (agent, times) in without_identity {
         wait_logged(agent, JOIN_ADVICE, times).await?;

@@ -116,7 +116,7 @@ async fn allow_only(group: &LoadedGroup, client: Ipv4Addr) -> Result<()> {
     wait_done(&group.fleet, &response.into_inner().operation.unwrap()).await
 }
 
-/// Waits until this login can write on the primary.
+/// Writes a row on the primary with this login.
 async fn write_as(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
     let port = group.fleet.primary(GROUP).await?.postgres().port();
     let mut session = PgConnection::connect_with(&login.clone().port(port)).await?;
@@ -125,7 +125,7 @@ async fn write_as(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
     Ok(())
 }
 
-/// Whether the member refuses this login from this address. Connection errors are retried, but the first answer counts.
+/// Whether the member refuses this login from this address. Retries only until PostgreSQL first answers.
 async fn is_refused(
     group: &LoadedGroup,
     member: &str,

@@ -19,7 +19,7 @@ async fn a_primary_that_stops_or_crashes_is_replaced() -> Result<()> {
     ensure!(group.wait_failover(&primary).await? != primary.name());
     let history = group.wait_status("the promotion", |status| !status.history.is_empty());
     let cause = history.await?.history[0].cause();
-    ensure!(cause == Cause::Switchover, "the agent left without a report: {cause:?}");
+    ensure!(cause == Cause::Switchover, "a clean stop must cause a switchover: {cause:?}");
     let old = primary;
     group.recover().await?;
     let member = group.wait_member(old.name(), "to stream", |member| member.streaming);
@@ -96,7 +96,7 @@ async fn a_clone_repairs_damaged_settings_and_pg_control(group: &LoadedGroup) ->
     let (standby, garbage) = (group.recover().await?.standbys[0].clone(), b"\xff' = \x01");
     fs::write(standby.postgres().data_dir().join("postgresql.auto.conf"), garbage)?;
     standby.postgres().kill9()?;
-    until("the advice", TIMEOUT, async || {
+    until("the member's error to say how to fix it", TIMEOUT, async || {
         let members = group.fleet.replication(GROUP).await?.members;
         let has_advice = members.iter().any(|m| m.error.contains("Correct that file"));
         Ok(has_advice.then_some(()))

@@ -267,7 +267,7 @@ impl MovingTenant {
         ensure!(left.is_empty(), "{left} after {ended:?}");
         // A member that was down removes its leftovers when it returns.
         for agent in self.fleet.agents() {
-            until(&format!("a clean {}", agent.name()), TIMEOUT, async || {
+            until(&format!("{} to have no leftovers", agent.name()), TIMEOUT, async || {
                 let left = agent.postgres().ask("postgres", LEFT_ON_THE_SERVER).await?;
                 ensure!(left.is_empty(), "{left}");
                 Ok(Some(()))

@@ -114,7 +114,7 @@ async fn from_15_to_18_with_faults() -> Result<()> {
     let (mut random, mut tenant) = (random()?, MovingTenant::start(builder).await?);
     let moments = [&MOMENTS[6..15], &IN_THE_PAUSE].concat();
     for (fault, moment) in FAULTS.into_iter().zip(moments.choose_multiple(&mut random, FAULTS.len())) {
-        // A dump of 18 does not load into 15, so another tenant makes the next move.
+        // A dump from PostgreSQL 18 does not load into 15, so the tenant cannot move back. Use a new one.
         if tenant.move_with(moment, fault).await? {
             tenant = tenant.replace().await?;
         }

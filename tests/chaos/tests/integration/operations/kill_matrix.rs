@@ -66,7 +66,7 @@ impl PausableFleet {
         for step in &ended.steps {
             let proved =
                 step.state() == step::State::Done && (step.addressee == "registry" || !step.proof.is_empty());
-            ensure!(proved, "{} is {:?} and proved by {:?}", step.name, step.state(), step.proof);
+            ensure!(proved, "{} is {:?}, with the proof {:?}", step.name, step.state(), step.proof);
         }
         let roles = format!("SELECT count(*) FROM pg_roles WHERE left(rolname, 14) = '{tenant}'");
         ensure!(self.ask("postgres", &roles).await? == "5", "roles");
@@ -105,7 +105,7 @@ impl PausableFleet {
                 ResolveRequest { claim: Some(Claim { kind: kind.into(), key }), ..Default::default() };
             let resolved = self.fleet.api().resolver().resolve(request).await;
             let free = resolved.as_ref().err().and_then(reason) == Some(ErrorReason::TenantNotFound);
-            ensure!(free, "its claim is held: {resolved:?}");
+            ensure!(free, "the tenant's claim was not released: {resolved:?}");
         }
         let request = GetCredentialRequest { tenant_id: tenant.clone(), ..Default::default() };
         let given = self.service().await?.api().resolver().get_credential(request).await;
@@ -126,7 +126,7 @@ fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
         let unwritten = (step.name.as_str(), "after", Victim::Agent);
         let was_done = (case.step, case.moment, case.victim) == unwritten;
         let [proof] = &step.proof[..] else {
-            bail!("{} is proved by {:?}", step.name, step.proof);
+            bail!("{} must have one proof, but has {:?}", step.name, step.proof);
         };
         ensure!(proof.contains(", 0 ") == was_done, "{}: {proof}", step.name);
     }
@@ -291,7 +291,7 @@ impl PausableFleet {
         let finished = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
         self.kill(case.victim).await?;
         let ended = self.ended(id).await?;
-        ensure!(ended == finished, "{ended:?}, and it was {finished:?}");
+        ensure!(ended == finished, "the kill changed {finished:?} to {ended:?}");
         Ok(ended)
     }
 
@@ -366,10 +366,10 @@ impl PausableFleet {
         ensure!(self.ask("postgres", databases).await? == tenants.to_string(), "databases");
         ensure!(self.ask("postgres", roles).await? == (5 * tenants).to_string(), "roles");
         let gone = self.gone.lock().unwrap().clone();
-        until("no file to name a tenant that is gone", TIMEOUT, async || {
+        until("removed tenants to disappear from all files", TIMEOUT, async || {
             for tenant in &gone {
                 let files = self.naming(tenant)?;
-                ensure!(files.is_empty(), "{files:?} name {tenant}");
+                ensure!(files.is_empty(), "{files:?} still mention {tenant}");
             }
             Ok(Some(()))
         })

@@ -59,7 +59,7 @@ impl Load {
     /// Waits until the workers have completed more transactions.
     async fn goes_on(&self) -> Result<()> {
         let before = self.done.load(Ordering::SeqCst);
-        reeve_local::until("transactions to go on", TIMEOUT, async || {
+        reeve_local::until("more transactions", TIMEOUT, async || {
             let since = self.done.load(Ordering::SeqCst) - before;
             let failed = self.workers.iter().any(JoinHandle::is_finished);
             Ok((failed || since > 10 * WORKERS as u64).then_some(()))
@@ -170,7 +170,7 @@ async fn credential(service: &Fleet) -> Result<GetCredentialResponse> {
 /// Whether a login with this credential succeeds, over TLS.
 async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredentialResponse) -> Result<bool> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
-    let write = tenant.write().cloned().context("nowhere to write")?;
+    let write = tenant.write().cloned().context("no write endpoint")?;
     let options = PgConnectOptions::new_without_pgpass()
         .host(&write.host)
         .port(write.port)
@@ -205,7 +205,7 @@ async fn one_is_left(
         "SELECT string_agg(rolname, ' ') FROM pg_authid WHERE left(rolname, 14) = '{tenant}' \
          AND (rolcanlogin OR rolpassword IS NOT NULL)"
     );
-    ensure!(held.ask("postgres", &usable).await? == now.role, "{} and others", now.role);
+    ensure!(held.ask("postgres", &usable).await? == now.role, "{} must be the only usable login", now.role);
     let logins = std::fs::read_to_string(held.fleet.dir().join(AGENT).join("agent/doors/logins.json"))?;
     ensure!(logins.matches(tenant.as_str()).count() == 1, "{logins}");
     if let Some(former) = former.filter(|former| former.version != now.version) {
@@ -242,7 +242,7 @@ async fn services_follow_each_rotation_without_a_failed_transaction() -> Result<
         ensure!(names("/svc/ehr"), "{shown:?}");
     }
     let done = load.end().await?;
-    println!("{done} transactions over three changes");
+    println!("{done} transactions over three rotations");
     looking.close().await;
     held.fleet.shutdown().await
 }
@@ -295,7 +295,7 @@ async fn both_credentials_work_while_a_service_holds_the_old_one_despite_a_kill(
             let waits = steps.iter().any(|s| s.name == "drain_clients" && drains(&s.state()));
             Ok(waits.then_some(()))
         };
-        reeve_local::until("clients to be waited for", TIMEOUT, &waits).await?;
+        reeve_local::until("the rotation to start waiting for clients", TIMEOUT, &waits).await?;
         held.kill(victim).await?;
         let now = read(&looking).await?;
         ensure!(now.version == former.version + 1, "v{} is in force", now.version);
@@ -364,6 +364,10 @@ async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result
     let ended = held.ended(&operation.id).await?;
     ensure!(ended.state() == State::Undone, "{ended:?}");
     let now = credential(looking).await?;
-    ensure!((now.version, &now.password) == (former.version, &former.password), "v{}", now.version);
+    ensure!(
+        (now.version, &now.password) == (former.version, &former.password),
+        "the credential changed; it is now v{}",
+        now.version
+    );
     one_is_left(held, looking, None).await
 }

@@ -48,18 +48,16 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
     let away = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let before = applied(fleet).await?;
     away.kill9()?;
-    until(
-        "more than a log keeps",
-        TIMEOUT,
-        async || Ok((applied(fleet).await? > before + FAR).then_some(())),
-    )
+    until("more entries than the log keeps", TIMEOUT, async || {
+        Ok((applied(fleet).await? > before + FAR).then_some(()))
+    })
     .await?;
     away.start()?;
     fleet.wait_whole().await?;
-    let first = until("the end of a history", TIMEOUT, async || first_of(away).await).await?;
+    let first = until("the first event of a watch", TIMEOUT, async || first_of(away).await).await?;
     ensure!(
         matches!(first, Event::Compacted(_)),
-        "a history that begins with a snapshot goes back to the beginning: {first:?}"
+        "a node that installed a snapshot must report older revisions as compacted: {first:?}"
     );
     Ok(())
 }
@@ -98,7 +96,10 @@ async fn play(
             fall_behind(&world.fleet).await?;
         }
         world.fleet.wait_whole().await?;
-        until("enough to judge", TIMEOUT, async || Ok(watchers.with_streams(&is_enough).then_some(()))).await
+        until("enough messages to check", TIMEOUT, async || {
+            Ok(watchers.with_streams(&is_enough).then_some(()))
+        })
+        .await
     };
     let hurting = async {
         let hurt = hurting.await;
@@ -154,19 +155,19 @@ async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
     let mut world = ChaosFleet::start(registry().node_env("REEVE_MUTANT", mutant), SEED).await?;
     let is_enough = |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50;
     let (_, verdict) = play(&mut world, &[], SEED, is_enough).await?;
-    let found = verdict.err().with_context(|| format!("{mutant} was not found"))?;
+    let found = verdict.err().with_context(|| format!("the checker missed the injected bug {mutant}"))?;
     let found = format!("{found:#}");
     println!("{mutant}: {found}");
-    ensure!(found.contains(property), "{mutant} was found by another property: {found}");
+    ensure!(found.contains(property), "{mutant} violated a different property: {found}");
     world.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_is_never_delivered_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_drops_a_change() -> Result<()> {
     must_be_found("watch_gap", "reliable").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookmark_ahead_of_what_was_delivered_is_found() -> Result<()> {
+async fn check_catches_injected_bug_that_sends_a_bookmark_early() -> Result<()> {
     must_be_found("bookmark_ahead", "bookmarkable").await
 }

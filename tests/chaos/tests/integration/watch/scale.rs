@@ -119,7 +119,10 @@ async fn ten_thousand_watchers_on_one_node_receive_each_change() -> Result<()> {
         tokio::time::timeout(TIMEOUT, hearing).await.context("some watchers missed a change")??;
     let most = opened.max(resident_bytes(node)?);
     let each = most.saturating_sub(before) / received.len() as u64;
-    println!("{} watchers, {each} bytes each; before {before}, opened {opened}, most {most}", received.len());
+    println!(
+        "{} watchers, {each} bytes each; RSS {before} at first, {opened} once open, {most} at most",
+        received.len()
+    );
 
     ensure!(received.len() == CONNECTIONS * STREAMS_EACH, "{} watchers", received.len());
     let odd = received.iter().find(|received| **received != changes);

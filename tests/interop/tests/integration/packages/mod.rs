@@ -291,7 +291,7 @@ impl Contract {
         self.writes_reach(tenant, "vn-1").await
     }
 
-    /// A spare agent takes over an external group. The server stays, so no write fails.
+    /// A spare agent takes over an external group. The server keeps running, so no write fails.
     async fn lost_agent(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;

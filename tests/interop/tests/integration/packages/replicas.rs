@@ -1,4 +1,4 @@
-//! Replicas in three languages enroll with one token and a JWT, and select the tenants of their jobs alike.
+//! Replicas in three languages enroll with one token and a JWT, and their jobs select the same tenants.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,6 +1,6 @@
 //! Measures, with a counting allocator, the memory that a tenant and its creating request take in State.
 
-#![allow(unsafe_code, reason = "an allocator that counts is one line around the system's")]
+#![allow(unsafe_code, reason = "the counting allocator is a thin wrapper around the system allocator")]
 
 #[path = "integration/fixture/mod.rs"]
 mod world;
@@ -43,12 +43,12 @@ const READ_BYTES_MAX: usize = 1_500;
 fn a_tenant_takes_little_memory_and_less_after_a_restart() {
     let before = HELD.load(Ordering::Relaxed);
     let state = many();
-    check("when it is new", before, NEW_BYTES_MAX);
+    check("in a newly built State", before, NEW_BYTES_MAX);
 
     let stored = rmp_serde::to_vec_named(&state).unwrap();
     let before = HELD.load(Ordering::Relaxed);
     let read: State = rmp_serde::from_slice(&stored).unwrap();
-    check("when it was read", before, READ_BYTES_MAX);
+    check("in a deserialized State", before, READ_BYTES_MAX);
     assert!(read == state, "the State changed in the round trip");
 
     let channels = read.tenants.values().map(|tenant| &tenant.schema.channel);
@@ -58,8 +58,8 @@ fn a_tenant_takes_little_memory_and_less_after_a_restart() {
 
 fn check(when: &str, before: usize, bytes_max: usize) {
     let bytes = (HELD.load(Ordering::Relaxed) - before) / TENANTS as usize;
-    println!("{bytes} bytes a tenant {when}");
-    assert!(bytes <= bytes_max, "{bytes} bytes a tenant {when}");
+    println!("{bytes} bytes per tenant {when}");
+    assert!(bytes <= bytes_max, "{bytes} bytes per tenant {when}");
     assert!(bytes > 500, "implausibly few bytes: {bytes}");
 }
 

@@ -19,7 +19,7 @@ fn number(name: &str) -> Result<Option<u64>> {
         return Ok(None);
     };
     let number = text.parse();
-    number.map(Some).with_context(|| format!("{name}: {text:?} is no number"))
+    number.map(Some).with_context(|| format!("{name}: {text:?} is not a number"))
 }
 
 #[tokio::main]
@@ -29,7 +29,7 @@ async fn main() -> Result<()> {
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     let mut seed = first;
     loop {
-        round(seed).await.with_context(|| format!("play it again with: make chaos MINUTES=0 SEED={seed}"))?;
+        round(seed).await.with_context(|| format!("reproduce it with: make chaos MINUTES=0 SEED={seed}"))?;
         seed += 1;
         if Instant::now() >= end {
             println!("chaos: ok, {} rounds, seeds {first} to {}", seed - first, seed - 1);

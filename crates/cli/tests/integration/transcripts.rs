@@ -59,7 +59,7 @@ async fn output_matches_the_transcripts() -> Result<()> {
             None => odd.push(format!("{}:\n{}", file.display(), difference(&before, &now))),
         }
     }
-    ensure!(odd.is_empty(), "UPDATE=1 rewrites the transcripts\n{}", odd.join("\n"));
+    ensure!(odd.is_empty(), "the output differs; UPDATE=1 rewrites the transcripts\n{}", odd.join("\n"));
     Ok(())
 }
 

@@ -90,7 +90,7 @@ fn a_tenant_without_agent_reports_is_not_checked_and_a_finding_fails() {
 }
 
 #[test]
-fn an_attestation_is_not_a_check() {
+fn attested_encryption_is_reported_as_not_checked() {
     let mut world = cluster();
     let detect = |world: &mut TestCluster, status| {
         let folder = Folder { status, detail: "dm-0".into() };

@@ -3,10 +3,10 @@
 use crate::workspace::files;
 
 const ALLOWED: &str = "crates/host/src/catalog_edits.rs";
-/// The words before the table that a statement writes.
+/// The words that precede a table's name in a statement that writes to the table.
 const WRITES: [&str; 6] = ["update", "update only", "delete from", "insert into", "merge into", "truncate"];
-/// The words that precede an object's name when it is created. After one of the verbs in [`USES`], they do not create
-/// it.
+/// The words that precede an object's name in a statement that creates the object. If one of the verbs in [`USES`]
+/// comes before them, the statement creates nothing.
 const KINDS: [&str; 12] = [
     "function",
     "procedure",

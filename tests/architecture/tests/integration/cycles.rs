@@ -29,7 +29,7 @@ fn problems(graph: &Graph) -> Vec<String> {
     for (from, named) in graph {
         for to in named {
             if !graph.contains_key(to) {
-                problems.push(format!("{from} names crate::{to}, and not its module"));
+                problems.push(format!("{from} uses the re-export crate::{to} instead of its module"));
             } else if reaches(graph, to, from) {
                 problems.push(format!("{from} -> {to}"));
             }
@@ -64,14 +64,14 @@ fn planted_cycle_is_found() {
     for back in ["use crate::a::A;", "use super::super::a;"] {
         assert_eq!(check(back), ["a -> b", "b -> c", "c -> a"], "{back}");
     }
-    assert_eq!(check("use crate::A;"), ["c names crate::A, and not its module"]);
+    assert_eq!(check("use crate::A;"), ["c uses the re-export crate::A instead of its module"]);
 }
 
 #[test]
 fn agent_crates_have_no_module_cycle() {
     for name in ["database", "host", "agent"] {
         let graph = graph(&crate_sources(name));
-        assert!(graph.values().any(|named| named.len() > 2), "no imports are seen in {name}");
+        assert!(graph.values().any(|named| named.len() > 2), "too few imports were found in {name}");
         assert_eq!(problems(&graph), Vec::<String>::new(), "in {name}");
     }
 }

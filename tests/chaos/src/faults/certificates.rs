@@ -14,7 +14,7 @@ pub async fn rotate(fleet: &Fleet) -> Result<()> {
         let (file, before) = (node.certificate(), std::fs::read(node.certificate())?);
         node.renew_certificate();
         until("a new certificate", TIMEOUT, async || {
-            let now = std::fs::read(&file).context("its certificate")?;
+            let now = std::fs::read(&file).context("reading the node's certificate")?;
             Ok((now != before).then_some(()))
         })
         .await?;

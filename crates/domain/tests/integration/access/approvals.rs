@@ -126,7 +126,7 @@ fn an_approval_is_used_once_and_only_by_a_change_that_happens() {
 }
 
 #[test]
-fn an_approval_expires_with_time_and_with_its_approver() {
+fn an_approval_expires_after_a_time_or_when_its_approver_is_revoked() {
     let mut world = hospital();
     for serial in 1..=3 {
         by(&mut world, BOB, request(serial, Action::DeleteTenant)).unwrap();
@@ -185,7 +185,7 @@ fn approvals_are_bounded() {
 }
 
 #[test]
-fn a_new_policy_refuses_only_the_commands_that_depend_on_policies() {
+fn a_new_policy_refuses_only_commands_authorized_under_the_old_policies() {
     let mut world = hospital();
     let fence = Command::FenceGroup { group: name("vn-1") };
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());

@@ -80,13 +80,19 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     }
     world.say(revoke(1)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(1, 1, None)));
-    assert_eq!(world.state.principals[PODS], principal, "calls in progress would be refused");
+    assert_eq!(
+        world.state.principals[PODS], principal,
+        "the principal must stay unchanged, or its calls in progress would be refused"
+    );
 
     world.say(Command::RevokePrincipal { principal: PODS.into() }).outcome.unwrap();
     world.say(create(3, &[], None)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(2, 2, Some("ehr"))));
     assert!(enrolls(&mut world, enroll(3, 3, None)));
-    assert!(world.state.principals[PODS].anew.is_some(), "earlier certificates would work again");
+    assert!(
+        world.state.principals[PODS].anew.is_some(),
+        "the new enrollment must be recorded, or earlier certificates would work again"
+    );
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn a_link_works_once_and_only_until_it_expires() {
 }
 
 #[test]
-fn use_postpones_the_idle_limit_but_not_the_absolute_one() {
+fn using_a_session_postpones_its_idle_timeout_but_not_its_expiry() {
     let mut world = TestCluster::with_regions(&[]);
     enroll_bob(&mut world, "00000000000b");
     run(&mut world, ADMIN, link(1, None)).unwrap();
@@ -218,7 +218,7 @@ fn enrolling_again_does_not_revive_sessions_or_links() {
 }
 
 #[test]
-fn a_link_from_single_sign_on_neither_outlives_nor_renews_it() {
+fn a_link_from_single_sign_on_neither_outlives_nor_renews_the_sign_in() {
     let mut world = TestCluster::with_regions(&[]);
     let (id, start) = (vera(0, Role::Admin).principal, world.now);
     run(&mut world, "", Order::SignIn(vera(1, Role::Admin))).unwrap();
@@ -231,7 +231,7 @@ fn a_link_from_single_sign_on_neither_outlives_nor_renews_it() {
     assert_eq!((child.signed_in, child.expires), (Some(Stamp(start)), Stamp(start + LIMITS.lifetime_ms)));
     let sign_out = || Order::SignOut(Some(session::id_of(&[1; 32])));
     run(&mut world, ADMIN, sign_out()).unwrap();
-    assert!(is_open(&world, Kind::Browser, 3), "only its owner signs out");
+    assert!(is_open(&world, Kind::Browser, 3), "only a session's owner can sign out of it");
     run(&mut world, &id, sign_out()).unwrap();
     assert!(!is_open(&world, Kind::Browser, 3));
 }
@@ -262,7 +262,7 @@ fn a_sign_in_takes_over_no_other_principal() {
 }
 
 #[test]
-fn other_groups_or_a_revocation_end_earlier_sign_ins() {
+fn a_change_of_role_or_groups_or_a_revocation_ends_earlier_sign_ins() {
     let mut world = TestCluster::with_regions(&[]);
     let id = vera(0, Role::Admin).principal;
     let open =

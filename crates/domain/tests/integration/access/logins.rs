@@ -108,7 +108,7 @@ fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
     as_service(&mut world, create(order(2, HOUR))).unwrap();
     world.now += 2 * HOUR;
     world.say(create(order(3, HOUR))).outcome.unwrap();
-    assert_eq!(world.state.logins.len(), 2, "those that expired are forgotten");
+    assert_eq!(world.state.logins.len(), 2, "expired logins are removed");
 
     world.say(Command::FenceGroup { group: name("vn-1") });
     assert_refused(world.say(create(order(4, HOUR))).outcome, "fenced");

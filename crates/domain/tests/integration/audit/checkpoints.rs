@@ -117,7 +117,7 @@ fn retention_is_six_years_unless_it_is_set() {
 }
 
 #[test]
-fn the_key_is_never_replaced_and_follows_a_new_root_key() {
+fn the_key_is_never_replaced_and_is_rewrapped_under_a_new_root_key() {
     let mut world = cluster();
     assert!(send(&mut world, key(1)).unwrap());
     assert!(!send(&mut world, key(2)).unwrap());

@@ -52,7 +52,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn a_regions_records_wait_for_its_own_store_and_residency_counts_where_they_went() {
+fn a_regions_store_has_no_fallback_and_residency_checks_every_store_that_holds_its_records() {
     for (_, command) in commands() {
         assert_eq!(version::since(&command), version::RELEASE_0_3);
     }
@@ -100,7 +100,7 @@ fn a_loss_raises_an_alert_until_it_is_repaired_or_accepted() {
     let alerts = |world: &TestCluster| {
         [Kind::AuditStoreDamaged, Kind::AuditStoreNotVerified].map(|kind| !world.alerting(kind).is_empty())
     };
-    assert!(!is_due(&world, DAY), "nothing is signed");
+    assert!(!is_due(&world, DAY), "no verification is due before the first checkpoint");
     world.state.checkpoints.last = Some(checkpoint::Written {
         number: 1,
         at: Stamp(world.now),

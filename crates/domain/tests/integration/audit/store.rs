@@ -141,7 +141,7 @@ fn each_fault_has_its_alert_and_its_caveat() {
     ] {
         assert_eq!(raised(&world, &reports, &["vn-1"]), expected);
     }
-    assert_eq!(raised(&world, &Reports::default(), &[]), "", "AgentSilent covers it");
+    assert_eq!(raised(&world, &Reports::default(), &[]), "", "a silent agent raises only AgentSilent");
     world.say(broken());
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
@@ -220,7 +220,10 @@ fn pages_show_each_event_once_wherever_a_source_stops() {
                     }
                 }
             }
-            assert!(!hits.stop_at(key), "the next page would be the same");
+            assert!(
+                !hits.stop_at(key),
+                "stopping at the page's start must be refused, or the next page would repeat this one"
+            );
             let (page, next) = hits.finish();
             assert!(page.len() <= size);
             shown.extend(page.iter().map(|event| event.time.0));

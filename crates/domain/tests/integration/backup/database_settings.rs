@@ -81,7 +81,7 @@ fn only_harmless_settings_are_accepted_and_only_at_version_10() {
 }
 
 #[test]
-fn settings_follow_the_tenant_but_not_to_an_old_agent() {
+fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
     let mut world = cluster();
     assert_refused(world.backup(import(&world)), "upgrade agent vn-1");
     upgrade(&mut world, "vn-1");

@@ -14,7 +14,7 @@ fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
 }
 
 #[test]
-fn an_undeleted_tenant_has_its_claims_backups_and_hold_back() {
+fn an_undeleted_tenant_regains_its_claims_backups_and_legal_hold() {
     let mut world = cluster();
     world.create(7, "hue", "vn", Some("hue.example"));
     world.finish(&world.operation(7));
@@ -62,7 +62,7 @@ fn a_tenant_stays_as_it_was_if_its_final_backup_fails() {
 }
 
 #[test]
-fn a_hold_refuses_a_deletion_and_stops_one_until_its_backup_is_taken() {
+fn a_legal_hold_prevents_a_deletion_unless_the_final_backup_is_already_taken() {
     let mut world = cluster();
     let stopped = world.start_delete(1, false).unwrap();
     world.hold(1, true);

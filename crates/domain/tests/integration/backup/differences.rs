@@ -65,7 +65,7 @@ fn a_restore_records_the_versions_beyond_a_gap() {
 }
 
 #[test]
-fn accepting_differences_needs_version_10_and_an_agent_that_can() {
+fn accepting_differences_needs_version_10_and_an_agent_that_supports_it() {
     let mut world = cluster();
     world.back_up(1);
     let accepting = |operation| restore_accepting(1, "cho-ray", operation);

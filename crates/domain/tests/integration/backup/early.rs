@@ -84,7 +84,7 @@ fn each_schema_version_is_drilled_on_one_tenant() {
     for kind in [Kind::Backup, Kind::Drill] {
         assert_eq!(due(&world), [(kind, tenant(1))]);
         let operation = world.start_due().remove(0);
-        assert_eq!(due(&world), [], "a second tenant during the {kind:?}");
+        assert_eq!(due(&world), [], "no other tenant may be due while the {kind:?} runs");
         world.finish(&operation);
     }
     assert_eq!((due(&world), drills(&world)), (vec![], 2));

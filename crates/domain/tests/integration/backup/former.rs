@@ -81,7 +81,7 @@ fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
 }
 
 #[test]
-fn the_window_outlasts_deletions_and_undeletes() {
+fn the_restore_window_outlasts_deletions_and_undeletes() {
     let (mut world, first_life) = after_a_deletion(version::RELEASE_0_2, false);
     // The undelete finishes before this copy does.
     let overtaken = copy(&mut world, 1, first_life, 6).unwrap();
@@ -108,7 +108,7 @@ fn the_window_outlasts_deletions_and_undeletes() {
 }
 
 #[test]
-fn a_deleted_tenant_without_backups_is_forgotten_with_its_wal_or_its_retention() {
+fn a_deleted_tenant_without_backups_is_forgotten_when_its_wal_or_its_retention_expires() {
     for wal_expires in [true, false] {
         let (mut world, before) = after_a_deletion(version::RELEASE_0_2, true);
         let listed = report(&world, "vn-1", &[(before, world.now)]);

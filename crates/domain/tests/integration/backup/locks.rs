@@ -48,7 +48,7 @@ fn a_scheduled_backup_gives_way_to_a_restore() {
 }
 
 #[test]
-fn a_backup_that_waits_behind_a_deletion_ends_with_it() {
+fn a_backup_queued_after_a_deletion_is_cancelled_when_the_deletion_ends() {
     let mut world = cluster();
     let running = world.start_backup(1).unwrap();
     let delete = world.start_delete(1, false).unwrap();
@@ -107,7 +107,7 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
 }
 
 #[test]
-fn a_step_that_its_agent_lists_does_not_time_out() {
+fn a_step_that_its_agent_reports_as_running_does_not_time_out() {
     let mut world = cluster();
     let operation = world.start_backup(1).unwrap();
     world.now += DAY;

@@ -166,7 +166,7 @@ fn an_agent_that_cannot_mask_is_refused() {
 }
 
 #[test]
-fn a_key_is_rotated_while_it_is_needed_and_then_forgotten() {
+fn a_masking_key_is_rewrapped_while_it_is_needed_and_then_removed() {
     let mut world = able_to_mask();
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     let export = world.start(|operation| export_masked(2, operation)).unwrap();
@@ -191,20 +191,20 @@ fn rules_leave_the_state_when_their_operation_ends_once_every_node_supports_that
         world.backup(make_copy(1, 7, Point::Latest)).unwrap();
         let export = world.start(|operation| export_masked(2, operation)).unwrap();
         world.finish(&export);
-        assert!(has_rules(&world), "the copy still needs them");
+        assert!(has_rules(&world), "the unfinished copy still needs the rules");
         world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
         assert_eq!(has_rules(&world), is_kept, "version {version}");
     }
 }
 
 #[test]
-fn only_a_copy_expires_and_a_legal_hold_wins() {
+fn only_a_copy_expires_and_not_while_it_has_a_legal_hold() {
     let mut world = able_to_mask();
     assert_refused(world.backup(set_expiry(1, Some(DAY), "cho-ray")), "only a copy can expire");
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     let is_due =
         |world: &TestCluster, days| copy::due(&world.state, Stamp(world.now + days * DAY)).count() == 1;
-    assert!(!is_due(&world, 2), "it is still being made");
+    assert!(!is_due(&world, 2), "a copy must not expire while it is being made");
     assert_eq!(world.finish(&world.operation(7)), Status::Done);
     assert!(!is_due(&world, 0) && is_due(&world, 2));
     let is_backed_up =

@@ -114,7 +114,7 @@ fn replaced_databases_are_limited_and_can_be_discarded() {
 }
 
 #[test]
-fn a_clone_or_an_import_is_a_new_tenant_or_leaves_nothing() {
+fn a_clone_or_an_import_creates_a_tenant_and_a_failed_clone_leaves_nothing() {
     let mut world = cluster();
     world.back_up(1);
     let original = world.state.tenants[&tenant(1)].clone();

@@ -33,7 +33,7 @@ fn due_kinds(world: &TestCluster) -> Vec<Kind> {
 }
 
 #[test]
-fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
+fn two_years_of_the_schedule_keep_daily_weekly_monthly_and_yearly_backups() {
     let mut world = cluster();
     let yearly = Update { tenant: Some(tenant(1)), yearly: Some(10), ..Update::default() };
     world.set_policy(yearly).unwrap();
@@ -79,7 +79,7 @@ fn backups_are_spread_over_the_day_and_limited_on_a_group() {
 }
 
 #[test]
-fn a_failed_backup_is_retried_later_alerts_and_is_cleaned_up() {
+fn a_failed_backup_raises_an_alert_and_is_later_retried_and_cleaned_up() {
     let mut world = cluster();
     let no_drills = Update { drill_every_ms: Some(0), ..Update::default() };
     world.set_policy(no_drills).unwrap();

@@ -14,7 +14,7 @@ use crate::fixture::TestCluster;
 fn loads(world: &TestCluster, number: u64) -> Vec<&'static str> {
     let catalog = world.catalog(number);
     let word = |backup| match catalog.last_load(backup) {
-        None => "read back",
+        None => "verified",
         Some(Load::Drilled(_)) => "drilled",
         Some(Load::Failed(_)) => "failed",
     };
@@ -31,13 +31,13 @@ fn only_a_drill_marks_a_backup_as_restored() {
     }
     let drill = world.start_verify(1, None, true);
     world.fail_at(&drill, Goal::LoadDatabase, "LOAD_FAILED");
-    assert_eq!(loads(&world, 1), ["drilled", "read back", "failed"]);
+    assert_eq!(loads(&world, 1), ["drilled", "verified", "failed"]);
 }
 
 #[test]
 fn a_failed_restore_alerts_until_a_restore_or_a_drill_succeeds() {
     for (goal, marked, is_drill) in
-        [(Goal::LoadDatabase, "failed", false), (Goal::SwapDatabase, "read back", true)]
+        [(Goal::LoadDatabase, "failed", false), (Goal::SwapDatabase, "verified", true)]
     {
         let mut world = cluster();
         world.back_up(1);
@@ -58,7 +58,7 @@ fn a_failed_restore_alerts_until_a_restore_or_a_drill_succeeds() {
             false => world.start_restore(1, Point::Backup(first)).unwrap(),
         };
         world.finish(&repaired);
-        assert!(world.alerting(RestoreFailed).is_empty() && loads(&world, 1)[0] == "read back");
+        assert!(world.alerting(RestoreFailed).is_empty() && loads(&world, 1)[0] == "verified");
     }
 }
 
@@ -77,7 +77,7 @@ fn a_failed_undelete_alerts_for_a_week_or_until_one_succeeds() {
     let undelete = world.start_undelete(1, 9).unwrap();
     world.finish(&undelete);
     assert!(world.alerting(RestoreFailed).is_empty());
-    assert_eq!(loads(&world, 9), ["read back"]);
+    assert_eq!(loads(&world, 9), ["verified"]);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_database_is_dropped_only_after_its_final_backup_has_loaded() {
 
     let delete = world.start_delete(1, false).unwrap();
     assert_eq!(world.finish(&delete), Status::Done);
-    assert_eq!(loads(&world, 1), ["failed", "read back", "drilled"]);
+    assert_eq!(loads(&world, 1), ["failed", "verified", "drilled"]);
 }
 
 #[test]
@@ -107,6 +107,6 @@ fn the_final_backup_is_not_loaded_if_the_drill_is_skipped_or_at_an_earlier_clust
         let delete = world.start_delete_skipping(1, false, skip_drill).unwrap();
         assert!(world.op(&delete).step(Goal::LoadDatabase).is_none());
         assert_eq!(world.finish(&delete), Status::Done);
-        assert_eq!(loads(&world, 1), ["read back"]);
+        assert_eq!(loads(&world, 1), ["verified"]);
     }
 }

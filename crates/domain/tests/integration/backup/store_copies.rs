@@ -93,7 +93,7 @@ fn a_check_changes_no_store_and_passes_if_members_see_each_others_markers() {
         assert!(!is_asked(&world, "eu-1"));
         world.backup(Command::ReportStoreCheck(answer(&world, "vn-1", &[]))).unwrap();
         assert_eq!(verdicts(&world, &[]), [Verdict::Passed, Verdict::Pending]);
-        assert!(is_asked(&world, "vn-1"), "its marker must stay");
+        assert!(is_asked(&world, "vn-1"), "vn-1 must keep its marker until vn-2 has answered");
         world.backup(Command::ReportStoreCheck(answer(&world, "vn-2", seen))).unwrap();
         for verdict in verdicts(&world, &[]) {
             assert_eq!(verdict == Verdict::Passed, passes, "{verdict:?}");
@@ -121,7 +121,7 @@ fn a_member_that_is_old_silent_or_late_is_not_checked() {
 }
 
 #[test]
-fn a_members_first_answer_counts() {
+fn only_a_members_first_answer_to_a_check_counts() {
     let mut world = archiving();
     world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
     let [mut failed, mut skipped, again] = ["vn-1", "vn-2", "vn-1"].map(|agent| answer(&world, agent, &[]));
@@ -175,7 +175,11 @@ fn each_group_copies_its_own_backups_and_the_first_also_those_of_a_fenced_group(
         |world: &TestCluster, agent| store::copy::needs_key(&world.state, &name(agent), &tenant(1));
     assert!(needs_key(&world, "vn-1") && !needs_key(&world, "vn-2"));
     say(&mut world, copied("vn-2", "far", &[&older], &[]));
-    assert_eq!(lag(&world).pending_backups, 2, "another agent copies that backup");
+    assert_eq!(
+        lag(&world).pending_backups,
+        2,
+        "vn-2's report must not count, because vn-1 copies that backup"
+    );
 
     let delete = world.start_delete(2, true).unwrap();
     world.finish(&delete);
@@ -209,7 +213,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
     say(&mut world, round.clone());
     assert!(!store::copy::is_news(&world.state, &round) && !alerts(&world));
     world.now += LAG_MAX_MS + 1_000;
-    assert!(alerts(&world), "its primary has stopped copying");
+    assert!(alerts(&world), "a primary that stops copying its archive must raise the alert");
 
     say(&mut world, copied("vn-1", "far", &[], &[&first]));
     assert_eq!((lag(&world).pending_backups, lag(&world).pending_archives), (2, 1));

@@ -75,7 +75,7 @@ fn an_agent_gets_a_backup_only_while_it_has_a_step_for_it() {
 }
 
 #[test]
-fn an_agent_that_has_not_announced_a_step_is_named() {
+fn a_backup_is_refused_if_the_agent_has_not_announced_its_step() {
     let mut world = cluster();
     world.up("vn-1", true);
     assert_refused(world.start_backup(1), "upgrade agent vn-1");

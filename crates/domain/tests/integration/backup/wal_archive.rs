@@ -81,7 +81,7 @@ fn only_times_in_the_window_are_accepted() {
         reeve_domain::backup::restore::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
     };
     world.say(crate::group::silence::command(&["vn-1"], &[]));
-    assert!(!is_open(&world), "a silent primary's window ends in the present");
+    assert!(!is_open(&world), "the restore window must not reach the present while the primary is silent");
     world.say(crate::group::silence::command(&[], &["vn-1"]));
     assert!(is_open(&world));
 

@@ -68,7 +68,7 @@ fn trust(world: &TestCluster) -> (&str, &str) {
 }
 
 #[test]
-fn a_renewal_replaces_only_the_issuing_ca_that_it_saw() {
+fn a_renewal_replaces_only_the_issuing_ca_that_it_names() {
     let mut world = TestCluster::with_regions(&["vn"]);
     send(&mut world, renew("chain", true)).unwrap();
     assert_refused(send(&mut world, renew("chain", false)), "just been replaced");

@@ -1,4 +1,4 @@
-//! Changes of the key ring: their order, what needs each key, and that no secret escapes a rotation.
+//! Tests the order of changes to the key ring, when a key is still needed, and that a rotation reaches every secret.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

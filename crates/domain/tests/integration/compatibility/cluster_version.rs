@@ -1,4 +1,4 @@
-//! The cluster version rises once every node supports it, never falls, and rejects later commands.
+//! The cluster version rises once every node supports it, and never falls. Commands of a later version are refused.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +119,10 @@ fn a_raise_is_recorded_once_and_never_reverted() {
     );
     for to in [9, 8] {
         let again = raise(&mut world, to, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
-        assert!(again.outcome.is_ok() && again.record.is_none(), "nothing happens");
+        assert!(
+            again.outcome.is_ok() && again.record.is_none(),
+            "a raise to the same or a lower version must do nothing"
+        );
     }
     assert_eq!(world.state.cluster.version, 9);
 }

@@ -530,11 +530,11 @@ fn every_field_and_variant_has_a_first_cluster_version() {
         let since = known.get(what).unwrap_or_else(|| panic!("{what} has no line in since.txt"));
         assert!(
             since <= proposed,
-            "{what} is of version {since}, and version::since allows its command at {proposed}"
+            "{what} needs version {since}, but version::since allows its command at version {proposed}"
         );
     }
     let gone: Vec<&String> = known.keys().filter(|what| !written.contains_key(*what)).collect();
-    assert!(gone.is_empty(), "old logs hold {gone:?}, and nothing reads it any more");
+    assert!(gone.is_empty(), "old logs may hold {gone:?}, but this program no longer reads them");
 }
 
 fn variants() -> Vec<String> {
@@ -610,7 +610,10 @@ fn updates_are_validated_and_a_revocation_takes_effect() {
     assert!(world.say(Command::CreateRegion(region.clone())).outcome.is_ok());
     assert!(world.say(Command::CreateRegion(region)).outcome.is_err());
     assert!(world.say(Command::RemoveNode { node: NodeId(9) }).outcome.is_err());
-    assert!(world.say(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(), "the only node");
+    assert!(
+        world.say(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(),
+        "the only node cannot be removed"
+    );
 
     // A command is refused if its principal is revoked after it was proposed and before it is applied.
     world.mint("00000000000a", Role::Admin, "bo", None);

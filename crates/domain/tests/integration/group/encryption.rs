@@ -1,4 +1,4 @@
-//! Requirements of encryption at rest, and everything that must obey them.
+//! Tests that placement, moves, restores and new standbys obey a requirement of encryption at rest.
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::backup;
@@ -96,7 +96,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
 }
 
 #[test]
-fn a_regions_requirement_decides_placement_and_alerts_when_it_stops_holding() {
+fn a_regions_requirement_decides_placement_and_alerts_when_it_is_no_longer_met() {
     let mut world = two_groups();
     let vn = |required, force| require(Subject::Region(name("vn")), required, force);
     assert_refused(create(&mut world, 10, true), "is not checked");

@@ -95,7 +95,7 @@ fn read_only(facts: &mut Facts) {
 }
 
 #[test]
-fn the_first_agent_fixes_the_kind_of_a_group() {
+fn the_first_agent_determines_whether_a_group_is_external() {
     let mut world = founded();
     // A token of the wrong kind is not used up, and does not block a token of the right kind.
     world.say(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
@@ -267,7 +267,7 @@ fn an_operation_outlasts_an_outage_of_the_server() {
     let Some(OperationDecision::Wait(reason)) =
         decide_next(&world.state, operation, &liveness, Stamp(world.now))
     else {
-        panic!("it does not wait")
+        panic!("the operation should wait")
     };
     assert_eq!(reason.to_string(), "the external server of group rds: it is read-only");
     assert_refused(world.create(3, "hue", "vn", None), "vn");
@@ -338,7 +338,7 @@ fn an_external_group_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_bundle_is_reduced_to_its_certificates() {
+fn a_ca_bundle_is_reduced_to_its_certificates() {
     let block = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
     let (a, b) = (block("QUFB"), block("QkI="));
     let key = block("S0VZ").replace("CERTIFICATE", "PRIVATE KEY");

@@ -310,7 +310,7 @@ fn dumps_are_due(world: &TestCluster) -> bool {
 }
 
 #[test]
-fn only_an_own_group_replays_an_archive() {
+fn only_a_group_that_reeve_manages_replays_a_wal_archive() {
     let mut world = world(&["pg_dump"]);
     world.back_up(2);
     let before_move = world.now;

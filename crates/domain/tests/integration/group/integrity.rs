@@ -109,7 +109,7 @@ fn a_tenants_status_says_where_it_is_damaged_or_that_it_is_not_checked() {
         let all = conditions(&world.state, own, &liveness, Some(&stats), limits, now);
         all.iter().find(|one| one.name == "integrity").unwrap().grade
     };
-    assert_eq!(grade(&world, true), Grade::Unknown, "its agent runs no checks");
+    assert_eq!(grade(&world, true), Grade::Unknown, "the tenant's agent does not support integrity checks");
     world.report_member("vn-1", |facts| facts.steps.extend([CAPABILITY.to_owned()]));
     assert_eq!(grade(&world, false), Grade::Unknown);
     assert_eq!(grade(&world, true), Grade::Good);

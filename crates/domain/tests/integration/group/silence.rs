@@ -100,7 +100,10 @@ fn what_a_silent_member_last_reported_is_not_current() {
         silence::is_current(&world.state, &liveness, &name(member), Stamp(now.0 + after_ms))
     };
     assert!(is_current(&world, "vn-1", 10_000));
-    assert!(!is_current(&world, "vn-1", 10_001), "no leader recorded it");
+    assert!(
+        !is_current(&world, "vn-1", 10_001),
+        "an old heartbeat is not current, even if no leader has recorded the silence"
+    );
     assert!(!is_current(&world, "vn-2", 0), "no heartbeat has arrived");
 
     let stats = DatabaseMeasurements { at: now, tried: Some(now), ..Default::default() };

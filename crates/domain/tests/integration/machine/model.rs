@@ -229,7 +229,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 return;
             };
             let applied = world.say_report(report);
-            assert!(applied.record.is_none(), "a report counted twice");
+            assert!(applied.record.is_none(), "a repeated report was counted twice");
         }
         ModelAction::Cancel { nth } => {
             let Some(operation) = pick(nth) else { return };
@@ -428,7 +428,7 @@ fn compare(world: &TestCluster, model: &Model) {
         .keys()
         .map(|c| match c {
             Claim::Slug(slug) => slug.as_str(),
-            other => panic!("nobody claimed {other}"),
+            other => panic!("unexpected claim {other}: the model creates only slug claims"),
         })
         .collect();
     let expected: Vec<&str> = model.tenants.keys().map(String::as_str).collect();
@@ -456,7 +456,11 @@ fn check_audit(world: &TestCluster) {
     let mut revision = 0;
     for applied in &world.applied {
         let changed = applied.revision.0 > revision;
-        assert_eq!(changed, applied.record.is_some(), "a change and its record come together");
+        assert_eq!(
+            changed,
+            applied.record.is_some(),
+            "an entry must have an audit record exactly if it changes State"
+        );
         revision = revision.max(applied.revision.0);
         let Some(record) = &applied.record else { continue };
         let verifier = verifiers.entry(record.shard.clone()).or_insert_with(|| Verifier::new(&record.shard));

@@ -21,7 +21,7 @@ fn each_script_produces_its_recorded_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     paths.sort();
-    assert!(paths.len() >= 8, "the stories are missing");
+    assert!(paths.len() >= 8, "scripts are missing from tests/stories");
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
         let (script, expected) = text.split_once("---\n").unwrap_or((&text, ""));

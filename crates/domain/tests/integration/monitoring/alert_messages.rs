@@ -104,7 +104,7 @@ fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
 fn an_alert_of_several_tenants_names_them_and_knows_whether_the_list_is_complete() {
     let state = TestCluster::hospital().state;
     let mut both = alert(Kind::QuotaReached, "vn-1", 2, "2, the first: {t} has reached its quota");
-    assert!(!both.lists_all_tenants(&both.names(&state)), "raised by release 0.2");
+    assert!(!both.lists_all_tenants(&both.names(&state)), "an alert from release 0.2 has no list of tenants");
     both.tenants = [1, 2].map(TenantId::from_random).to_vec();
     let mut names = both.names(&state);
     assert!(both.lists_all_tenants(&names));

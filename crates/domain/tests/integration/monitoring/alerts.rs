@@ -165,7 +165,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let over = leader.after(&mut world, 1_000).expect("the alert resolves");
     assert_eq!(over.resolved, std::slice::from_ref(&alert.id));
     assert_eq!(the(&world, Kind::TenantsNotReady, "vn-1").resolved, Some(Stamp(world.now)));
-    assert_eq!(leader.after(&mut world, 1_000), None, "it resolves only once");
+    assert_eq!(leader.after(&mut world, 1_000), None, "the alert resolves only once");
 
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
@@ -223,7 +223,7 @@ fn a_revoked_agent_alerts_as_silent_only_while_it_has_tenants() {
     world.create(1, "cho-ray", "vn", None);
     let mut leader = Leader::new();
     assert_eq!(leader.after(&mut world, 0), None, "the agents have just enrolled");
-    leader.after(&mut world, 60_000).expect("both are silent");
+    leader.after(&mut world, 60_000).expect("both agents are silent");
     for agent in ["vn-1", "eu-1"] {
         let principal = format!("spiffe://hospital/agent/{agent}");
         world.say(Command::RevokePrincipal { principal }).outcome.unwrap();
@@ -290,7 +290,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         assert_eq!(kinds(&world, &leader), [Kind::IsolationAuditStale]);
     }
     leader.is_beaten = false;
-    assert_eq!(leader.after(&mut world, 0), None, "its first round may be under way");
+    assert_eq!(leader.after(&mut world, 0), None, "the agent's first isolation check may still be running");
 
     leader.hears(&world);
     for (age, kind) in [
@@ -308,7 +308,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     let operation = world.operation(9);
     world.delete(9, "cho-ray", "cho-ray").outcome.unwrap();
     while world.state.operations[&operation].status != End::Stuck {
-        world.report(&operation, Outcome::Failed).expect("it is not stuck");
+        world.report(&operation, Outcome::Failed).expect("an operation that is not stuck has an open step");
     }
     leader.hears(&world);
     assert_eq!(kinds(&world, &leader), [Kind::OperationStuck]);
@@ -424,7 +424,7 @@ fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
 }
 
 #[test]
-fn changes_are_delivered_in_order_except_alerts_resolved_before_the_first_delivery() {
+fn changes_are_delivered_in_order_and_alerts_resolved_before_the_first_delivery_are_skipped() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
         world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
@@ -475,7 +475,8 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     }
     let mut memory = AlertHistory::default();
     let _ = delta(&world.state, &evaluation, &mut memory, Stamp(world.now));
-    let report = delta(&world.state, &evaluation, &mut memory, Stamp(world.now + 15_000)).expect("one fits");
+    let report = delta(&world.state, &evaluation, &mut memory, Stamp(world.now + 15_000))
+        .expect("one more alert fits");
     assert_eq!(report.raised, [raised(9_002, Kind::PostgresDown)]);
 
     let too_many = ReportAlerts { raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX], resolved: Vec::new() };

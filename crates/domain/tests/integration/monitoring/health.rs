@@ -152,7 +152,10 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
     let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
-    assert!(applied.outcome.is_ok() && applied.record.is_none(), "another agent's tenant");
+    assert!(
+        applied.outcome.is_ok() && applied.record.is_none(),
+        "a report on another agent's tenant is ignored"
+    );
     let late = order(epoch, 1);
     world.say(Command::FenceGroup { group: name("vn-1") });
     let applied = world.say_as(actor(), Command::ReportReadiness(late));

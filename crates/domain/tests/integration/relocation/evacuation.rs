@@ -124,7 +124,7 @@ fn a_drain_moves_one_tenant_at_a_time_and_goes_on_after_a_failure() {
 }
 
 #[test]
-fn drains_lead_to_an_external_group_and_back_across_a_handover() {
+fn drains_move_tenants_to_an_external_group_and_back_even_if_its_agent_changes() {
     let mut world = crate::backup::fixture::cluster();
     for agent in ["rds-1", "rds-2"] {
         world.add_external(agent, "rds", "vn");
@@ -294,12 +294,15 @@ fn a_time_must_be_in_the_archive_and_after_the_tenant_arrived() {
         let outcomes = finish(&mut world);
         assert_eq!(outcomes[1], format!("cho-ray {method:?} Done"));
         assert!(outcomes[2].contains("without --time"), "{outcomes:?}");
-        assert!(world.catalog(1).replaced.is_some(), "a backup is due");
+        assert!(
+            world.catalog(1).replaced.is_some(),
+            "the recovery must record that the database was replaced"
+        );
     }
 }
 
 #[test]
-fn a_tenant_that_the_archive_lacks_comes_from_its_backup() {
+fn a_tenant_that_the_archive_lacks_is_restored_from_its_backup() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     for _ in 0..2 {
@@ -331,7 +334,7 @@ fn no_tenant_leaves_unless_the_server_was_replaced() {
 }
 
 #[test]
-fn a_stuck_replacement_holds_up_the_others_until_its_target_is_fenced() {
+fn a_stuck_replacement_blocks_the_other_tenants_until_its_target_is_fenced() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     let [first] = advance(&mut world).try_into().unwrap();

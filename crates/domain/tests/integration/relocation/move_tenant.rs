@@ -69,7 +69,7 @@ fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
 }
 
 #[test]
-fn a_move_is_marked_once_also_after_its_operation_has_left_the_state() {
+fn a_move_has_one_history_mark_even_after_its_operation_has_left_the_state() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     assert_eq!(world.finish(&moved), Status::Done);
@@ -89,7 +89,7 @@ fn a_move_is_marked_once_also_after_its_operation_has_left_the_state() {
 }
 
 #[test]
-fn the_undo_of_a_restore_has_its_own_mark() {
+fn the_undo_of_a_restore_has_its_own_history_mark() {
     let mut world = archiving();
     world.back_up(1);
     let restore = world.start_restore(1, backup::restore::Point::Latest).unwrap();

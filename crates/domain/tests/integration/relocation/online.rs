@@ -143,7 +143,7 @@ fn watched(applied: &Applied) -> &Resolution {
         Event::Resolves(resolution) if resolution.tenant == tenant(1) => Some(&**resolution),
         _ => None,
     });
-    resolved.expect("watchers get no new resolution")
+    resolved.expect("watchers should get a new resolution")
 }
 
 fn waits_for(world: &TestCluster, id: &OperationId) -> String {
@@ -198,7 +198,7 @@ fn start_scheduled_backup(world: &mut TestCluster) -> OperationId {
 }
 
 #[test]
-fn clients_are_held_only_from_the_hold_to_the_switch() {
+fn clients_are_paused_only_between_the_hold_and_the_switch() {
     let (mut world, id) = following(AUTOMATIC);
     let before = resolution(&world);
     let known = online::of(world.op(&id)).unwrap();
@@ -287,7 +287,7 @@ fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
 }
 
 #[test]
-fn a_limit_refuses_an_offline_move_of_unknown_length() {
+fn a_pause_limit_refuses_an_offline_move_of_unknown_length() {
     let mut world = archiving();
     let options = Options { offline: true, max_pause_ms: Some(HOUR), ..AUTOMATIC };
     let unmeasured = |operation| {
@@ -338,7 +338,10 @@ fn the_plan_decides_between_online_offline_and_failure() {
                 let ended = world.op(&id);
                 assert_eq!((ended.status, ended.reason.as_str()), (Status::Undone, code));
                 assert_eq!(ended.detail.contains("no free slot"), has_obstacle);
-                assert!(!world.state.backups.contains_key(&tenant(1)), "no backup has failed");
+                assert!(
+                    !world.state.backups.contains_key(&tenant(1)),
+                    "a refused plan must not count as a failed backup"
+                );
             }
         }
     }
@@ -391,7 +394,7 @@ fn the_switch_waits_for_its_window_or_its_operator() {
 }
 
 #[test]
-fn only_the_open_attempt_can_hold() {
+fn only_the_open_attempt_of_a_step_can_hold_clients() {
     let (mut world, id) = following(AUTOMATIC);
     let earlier = hold_order(&world, &id, true);
     step(&mut world, &id, Outcome::Retry);
@@ -477,7 +480,7 @@ fn the_hold_ends_however_the_pause_ends() {
 }
 
 #[test]
-fn undo_frees_the_source_before_it_needs_the_target() {
+fn a_rollback_undoes_the_sources_steps_before_the_targets() {
     let (mut world, id) = following(AUTOMATIC);
     step(&mut world, &id, Outcome::Done);
     world.cancel(&id).outcome.unwrap();
@@ -495,7 +498,7 @@ fn undo_frees_the_source_before_it_needs_the_target() {
 }
 
 #[test]
-fn following_outlasts_restarts_and_an_outage_of_the_target_but_not_a_lasting_error() {
+fn following_changes_survives_restarts_and_an_outage_of_the_target_but_not_a_lasting_error() {
     let (mut world, id) = following(MANUAL);
     for _ in 0..100 {
         world.now += HOUR;
@@ -517,7 +520,7 @@ fn following_outlasts_restarts_and_an_outage_of_the_target_but_not_a_lasting_err
 }
 
 #[test]
-fn backups_go_on_while_a_move_follows_and_only_scheduled_ones_give_way() {
+fn backups_go_on_while_a_move_follows_changes_and_only_scheduled_ones_give_way() {
     let (mut world, id) = following(AUTOMATIC);
     world.now += 60 * DAY;
     let drill = world.start_verify(1, None, true);
@@ -536,7 +539,7 @@ fn backups_go_on_while_a_move_follows_and_only_scheduled_ones_give_way() {
 }
 
 #[test]
-fn a_following_move_leaves_its_server_to_other_operations() {
+fn a_move_that_follows_changes_does_not_count_towards_its_servers_limit() {
     let (mut world, _) = following(MANUAL);
     world.limit(1, 1);
     let deletion = world.start_delete(2, true).unwrap();
@@ -577,7 +580,7 @@ fn a_failed_last_backup_only_rules_out_a_move_back() {
 }
 
 #[test]
-fn a_suspension_carries_over_and_a_leaked_password_gets_advice() {
+fn a_suspension_survives_a_move_and_a_refused_rotation_suggests_cancelling_the_move() {
     let (mut world, id) = following(MANUAL);
     let credential = &world.state.tenants[&tenant(1)].credential;
     let leaked = Rotate {

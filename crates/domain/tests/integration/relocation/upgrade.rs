@@ -190,7 +190,11 @@ fn an_upgrade_moves_in_waves_after_every_trial_has_passed_and_stops_at_a_failure
     assert_eq!(sizes, [2, 2, 1, 1], "three rounds of trials, and the first move");
     let [second, third] = advance(&mut world).try_into().unwrap();
     world.finish(&second);
-    assert_eq!(advance(&mut world), std::slice::from_ref(&third), "the next wave waits");
+    assert_eq!(
+        advance(&mut world),
+        std::slice::from_ref(&third),
+        "the next wave waits until this one has ended"
+    );
     world.fail_at(&third, Goal::LoadDatabase, "NO_SPACE");
     assert!(advance(&mut world).is_empty());
     assert_eq!(current(&world).stopped.as_deref(), Some("the move of hue failed"));

@@ -287,7 +287,7 @@ fn table_names_are_normalized() {
 }
 
 #[test]
-fn a_refused_stream_leaves_only_its_reason_and_raises_no_wal_level() {
+fn a_refused_stream_leaves_only_its_reason_and_does_not_raise_the_wal_level() {
     let mut world = world();
     let has = |world: &TestCluster, accepted| cdc::has_streams(&world.state, &name("vn-1"), accepted);
     for (number, spec) in [(1, own(1)), (2, of_channel(2))] {
@@ -534,7 +534,7 @@ fn a_restored_registry_pauses_streams_and_skips_generations() {
 }
 
 #[test]
-fn a_standby_that_is_not_ready_is_named_with_the_remedy() {
+fn a_warning_names_the_standby_that_is_not_ready_and_the_remedy() {
     use reeve_domain::group::config::{SettingState, SettingStatus};
 
     let mut world = world();

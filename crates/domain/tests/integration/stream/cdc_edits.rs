@@ -117,7 +117,7 @@ fn an_edit_of_tables_takes_effect_atomically_after_its_check() {
     let refused = propose(&mut world, both);
     hashes.push(hash(&world));
     assert_eq!((spec_of(&world), edits(&world).pending()), (&own(1), refused));
-    assert!(!check(&mut world, &id(1), refused - 1, ""), "that is another edit");
+    assert!(!check(&mut world, &id(1), refused - 1, ""), "a check of another edit is ignored");
     check(&mut world, &id(1), refused, "no table visit");
     assert_eq!((spec_of(&world), edits(&world).pending()), (&own(1), 0));
     assert_eq!(edits(&world).refused, Some((refused, "no table visit".to_owned())));
@@ -145,7 +145,7 @@ fn an_edit_of_tables_takes_effect_atomically_after_its_check() {
 }
 
 #[test]
-fn a_channels_edit_needs_every_tenant_and_keeps_earlier_rules_once() {
+fn a_channels_edit_needs_every_tenants_check_and_stores_each_earlier_rule_set_once() {
     let mut world = running(of_channel(1));
     let members = [1, 2, 3].map(|number| streams_of(&world, number).remove(0).id);
     let refused = propose(&mut world, table("a"));
@@ -280,7 +280,11 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
     };
     let mut world = deleted();
     let kept = Vec::from_iter(world.state.cdc.ended.iter().map(|(id, one)| (id, one.generation, one.reason)));
-    assert_eq!(kept, [(&id(1), 2, last_event::Reason::TenantDeleted)], "the other never ran");
+    assert_eq!(
+        kept,
+        [(&id(1), 2, last_event::Reason::TenantDeleted)],
+        "stream 2 never ran, so it is not kept"
+    );
     assert_eq!((ordered(&world, 0), ordered(&world, last_event::KEPT_MS)), (1, 0));
     done(&mut world, allow_loopback(false));
     assert_eq!(ordered(&world, 0), 0);
@@ -307,7 +311,7 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
 }
 
 #[test]
-fn a_key_rotation_reaches_proposed_and_ended_secrets() {
+fn a_key_rotation_reaches_the_secrets_of_proposed_edits_and_ended_streams() {
     let mut world = running(of_channel(1));
     erase::delete(&mut world, 1, true);
     propose(&mut world, table("a"));

@@ -348,7 +348,7 @@ fn down(retry_after_ms: u64) -> Outcome {
 }
 
 #[test]
-fn a_rejected_event_blocks_only_its_subject_also_under_a_new_leader() {
+fn a_rejected_event_blocks_only_its_subject_even_after_a_leader_change() {
     let log = log_of("abxaba");
     let mut delivery = Delivery::default();
     let rejects_first = |position| match position {
@@ -488,7 +488,7 @@ fn an_edit_keeps_the_position_and_sends_no_token_to_another_origin() {
 }
 
 #[test]
-fn an_edited_webhook_has_the_view_of_the_principal_that_chose_its_url() {
+fn an_edited_webhook_has_the_rights_of_the_principal_that_chose_its_url() {
     let mut world = subscribed(cluster());
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);

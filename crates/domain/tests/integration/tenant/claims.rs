@@ -79,7 +79,7 @@ fn refused_claims_change_nothing() {
 }
 
 #[test]
-fn a_tenant_resumes_after_a_claim_that_a_restore_withheld_was_added_by_hand() {
+fn a_tenant_can_resume_even_if_its_withheld_claim_was_already_added_by_hand() {
     let mut world = TestCluster::hospital();
     let tenant = TenantId::from_random(1);
     let mut disputed = world.state.tenant(&tenant).unwrap().clone();

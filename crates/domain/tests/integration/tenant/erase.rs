@@ -92,7 +92,7 @@ fn a_failed_erasure_leaves_nothing_to_restore_and_can_be_repeated() {
         assert!(matches!(fate(&world, 1, subject), Fate::Gone(Some(_))));
     }
     let stores: Vec<_> = world.state.erasures[&tenant(1)].stores.keys().collect();
-    assert_eq!(stores, [&name("vn")], "it was never allowed in eu");
+    assert_eq!(stores, [&name("vn")], "store eu is skipped, because the tenant never allowed that region");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
 }
 
 #[test]
-fn the_wal_archive_remains_until_its_primary_reports_that_it_has_moved_on() {
+fn the_wal_archive_remains_until_its_primary_reports_that_the_tenants_wal_has_expired() {
     let mut world = archiving();
     let listed = report(&world, "vn-1", &[(world.now, world.now)]);
     send(&mut world, listed);

@@ -1,4 +1,4 @@
-//! Findings open and close with agents' reports, keep their ids and block tenants; scans are read-only.
+//! Tests how agents' reports open and close findings, which findings block a tenant, and that scans are read-only.
 
 use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Outcome, SchedulingOptions, Status};
@@ -101,7 +101,11 @@ fn an_agent_cannot_close_another_agents_finding() {
     let order = ReportFindings { agent: name("eu-1"), opened: vec![], closed: vec![theirs] };
     let refused = say(&mut world, "eu-1", order);
     assert!(matches!(refused.outcome, Err(Refusal::Fenced(_))), "{refused:?}");
-    assert_eq!(world.find("eu-1", vec![]), None, "a clean check must not close it either");
+    assert_eq!(
+        world.find("eu-1", vec![]),
+        None,
+        "another agent's clean check must not close the finding either"
+    );
     // The same violation on another instance is a separate finding.
     world.find("eu-1", vec![found(Rule::Hba, None, "open")]).unwrap();
     assert_eq!(world.state.findings.len(), 2);
@@ -125,7 +129,7 @@ fn a_suspended_tenant_resumes_only_without_findings_of_its_own() {
     assert!(matches!(&refused, Refusal::NotIsolated { tenant, .. } if *tenant == id(1)));
     assert!(refused.to_string().contains("F13: extension dblink"), "{refused}");
     assert_eq!(world.state, before);
-    assert!(resume(&mut world, 2).outcome.is_ok(), "another tenant's finding does not block it");
+    assert!(resume(&mut world, 2).outcome.is_ok(), "another tenant's finding does not block the resume");
 
     world.find("vn-1", vec![]).unwrap();
     assert!(resume(&mut world, 1).outcome.is_ok(), "the finding is closed");
@@ -153,7 +157,7 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
-    // Nor is there a finding if the node that forwarded the report did not know the tenant yet, but the leader does.
+    // Nor is a tenant reported if the leader knows it but the node that forwarded the report did not know it yet.
     let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
     assert!(say(&mut world, "vn-1", order).record.is_none());
     // A wrong owner is a finding even if the tenant is known.

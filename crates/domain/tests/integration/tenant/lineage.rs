@@ -82,7 +82,7 @@ fn line(entries: &[Entry], subject: &str, detail: &str) -> Fate {
 }
 
 #[test]
-fn a_receipt_names_every_copy_also_after_the_one_in_between_is_gone() {
+fn a_receipt_names_every_copy_even_after_an_intermediate_copy_is_erased() {
     let mut world = able_to_copy();
     world.state.cluster.version = version::RELEASE_0_2;
     copy(&mut world, 1, 20, "between", None);

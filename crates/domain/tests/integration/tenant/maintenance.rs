@@ -135,7 +135,7 @@ fn maintenance_gives_way_to_a_backup_waits_for_a_silent_agent_and_forgets_a_dele
 }
 
 #[test]
-fn maintenance_that_gave_way_and_is_then_cancelled_names_what_it_left() {
+fn maintenance_that_is_preempted_and_then_cancelled_keeps_its_warning_about_leftovers() {
     let mut world = cluster();
     world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
     advance(&mut world);
@@ -163,7 +163,7 @@ fn maintenance_fails_the_tenants_of_an_old_agent_at_once() {
 }
 
 #[test]
-fn maintenance_keeps_the_invalid_indexes_for_the_undo_of_a_reindex() {
+fn maintenance_records_the_invalid_indexes_for_the_undo_of_a_reindex() {
     let mut world = cluster();
     world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
     advance(&mut world);
@@ -176,7 +176,7 @@ fn maintenance_keeps_the_invalid_indexes_for_the_undo_of_a_reindex() {
     assert!(world.op(&id).is_running(Goal::Maintain));
     world.say(manage(Order::Cancel)).outcome.unwrap();
     assert_eq!(world.op(&id).open_step().unwrap().1, Direction::Undo);
-    let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else { panic!("another task") };
+    let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else { panic!("not a maintenance task") };
     assert_eq!(task.invalid_before, Some(vec![16_400]));
 }
 

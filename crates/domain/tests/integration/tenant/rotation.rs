@@ -120,7 +120,11 @@ fn a_new_password_is_published_once_it_works_and_the_old_one_retired_once_unused
     let begun = rotate(&mut world, 2, false);
     assert!(matches!(begun.outcome, Ok(Answer::Operation { .. })), "{begun:?}");
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::PrepareLogin)));
-    assert_eq!(published_credential(&begun), Some((format!("{}_a", tenant()), 1)), "published too early");
+    assert_eq!(
+        published_credential(&begun),
+        Some((format!("{}_a", tenant()), 1)),
+        "the new password must not be published yet"
+    );
     let before = &world.state.tenants[&tenant()].credential;
     assert_eq!((before.version, before.active), (1, Slot::A));
 
@@ -148,7 +152,10 @@ fn a_new_password_is_published_once_it_works_and_the_old_one_retired_once_unused
     );
     acknowledge(&mut world, EHR, "p2", 2);
     let again = acknowledge(&mut world, EHR, "p2", 2);
-    assert!(again.outcome.is_ok() && again.record.is_none(), "a repeat was recorded");
+    assert!(
+        again.outcome.is_ok() && again.record.is_none(),
+        "a repeated acknowledgement must not be recorded"
+    );
     assert_eq!(run_controller(&mut world), 0, "the service lab has not acknowledged");
     acknowledge(&mut world, LAB, "p1", 2);
     assert_eq!(run_controller(&mut world), 1);
@@ -248,7 +255,7 @@ fn a_rotation_for_a_leak_replaces_a_stuck_rotation() {
 }
 
 #[test]
-fn a_client_that_never_acknowledges_is_named_after_the_grace_period() {
+fn a_client_that_never_acknowledges_is_listed_when_the_grace_period_ends() {
     let mut world = hospital();
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, false);
@@ -288,7 +295,11 @@ fn a_rotation_can_be_undone_only_before_it_is_published() {
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Failed);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(at(&world, 3), (Status::Undone, None), "a login that cannot be prepared");
+    assert_eq!(
+        at(&world, 3),
+        (Status::Undone, None),
+        "the rotation is undone if its login cannot be prepared"
+    );
 
     read(&mut world, EHR, "p1");
     rotate(&mut world, 4, false);
@@ -372,7 +383,7 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
     let holders = &world.state.holders[&tenant()];
     assert_eq!(holders.len(), HOLDERS_PER_PRINCIPAL_MAX + 1);
     assert!(!holders.iter().any(|h| h.instance == "p0"), "the oldest holder is evicted");
-    assert!(holders.iter().any(|h| h.instance == "first"), "one principal evicted another's holder");
+    assert!(holders.iter().any(|h| h.instance == "first"), "one principal must not evict another's holder");
     assert_eq!(behind(&world.state, &tenant(), 2).count(), HOLDERS_PER_PRINCIPAL_MAX + 1);
     // A process that exits acknowledges the version after the current one, and so stops being a holder.
     acknowledge(&mut world, EHR, "p7", 2);
@@ -421,7 +432,7 @@ fn the_schedule_rotates_the_oldest_a_few_at_a_time_and_backs_off_after_a_failure
     assert_eq!(now(&world), others, "a manual rotation resets the age");
     let nobody = AgentLiveness::default();
     let silent = due(&world.state, &TenantCounts::of(&world.state), &nobody, Stamp(world.now), schedule);
-    assert!(silent.is_empty(), "a rotation is due on a silent agent");
+    assert!(silent.is_empty(), "no rotation may be due while the agent is silent");
 }
 
 /// A rotation whose wait for clients was ended by a leak, in a cluster of this version.

@@ -43,10 +43,10 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     let whole = world.fleet.wait_whole().await;
     if node.is_running() {
         whole.with_context(|| format!("node {id}, after a bit of {name} flipped"))?;
-        println!("node {id} goes on after a bit of {name} flipped");
+        println!("node {id} still runs after a bit of {name} flipped");
     } else {
         let output = std::fs::read_to_string(node.log())?.split_off(before);
-        ensure!(output.contains(&name), "node {id} does not name {name}: {output}");
+        ensure!(output.contains(&name), "node {id} exited without naming the damaged file {name}: {output}");
         let new = come_back(world, id).await;
         let new =
             new.with_context(|| format!("node {id}, which did not start after a bit of {name} flipped"))?;

@@ -87,7 +87,7 @@ impl Drop for SmallDisk {
 
 /// Moves a stopped node's data onto the disk that `make` mounts at its folder.
 pub(crate) fn move_below<D>(node: &Node, make: impl FnOnce(PathBuf) -> Result<D>) -> Result<D> {
-    ensure!(!node.is_running(), "node {} runs", node.id());
+    ensure!(!node.is_running(), "node {} must be stopped first", node.id());
     move_folder(node.data_dir(), make)
 }
 

@@ -1,4 +1,5 @@
-//! Aborts a node's own ext4, so that it turns read-only under open files, as after a device error.
+//! Gives a node its own ext4 file system and aborts it. The file system turns read-only while files are open, as
+//! after a device error.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,7 +25,9 @@ pub fn missing() -> Option<String> {
         std::fs::create_dir(&at)?;
         LoopDisk::make(at)?.abort()
     };
-    tried().err().map(|why: anyhow::Error| format!("it takes root, mkfs.ext4 and loop devices: {why:#}"))
+    tried()
+        .err()
+        .map(|why: anyhow::Error| format!("a loop disk needs root, mkfs.ext4 and loop devices: {why:#}"))
 }
 
 impl LoopDisk {

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::Builder;
 use tempfile::TempDir;
 
-/// A preloaded library. Unlike strace, it delays no other system call.
+/// A preloaded library that delays flushes. Unlike strace, it delays no other system call.
 pub struct SlowDisks {
     folder: TempDir,
 }

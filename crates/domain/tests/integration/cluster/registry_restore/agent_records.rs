@@ -141,7 +141,7 @@ fn records_restore_missing_tenants_and_update_stale_ones() {
     assert_eq!(back.credential, was.credential);
     assert!(back.placement.number > was.placement.number && back.modified > world.state.revision);
     let (plain, _) = merged(&snapshot, vec![]);
-    assert!(!serves(&plain, "bach-mai.example"), "the tenant came back without a record");
+    assert!(!serves(&plain, "bach-mai.example"), "without its agent's record, the tenant must not come back");
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_ba
     world.state = state;
     let resume =
         |world: &mut TestCluster| say(world, Command::ResumeTenant { tenant: id(2), etag: String::new() });
-    assert!(resume(&mut world).outcome.is_err(), "another tenant holds its claim");
+    assert!(resume(&mut world).outcome.is_err(), "the resume must fail while another tenant holds the claim");
     world.delete(11, "cho-ray", "cho-ray");
     let operation = world.operation(11);
     while world.report(&operation, Outcome::Done).is_some() {}
@@ -258,7 +258,9 @@ fn two_hosts_an_older_placement_number_or_conflicting_records_fence_a_tenant() {
     let changed =
         |change: &dyn Fn(&mut Statement, &mut reeve_domain::cluster::agent_record::HostedTenant)| {
             let mut statement = vn.clone();
-            let StatementBody::Hosts(mut hosted) = statement.said.clone() else { panic!("it is hosted") };
+            let StatementBody::Hosts(mut hosted) = statement.said.clone() else {
+                panic!("not a record of a hosted tenant")
+            };
             change(&mut statement, &mut hosted);
             statement.said = StatementBody::Hosts(hosted);
             statement

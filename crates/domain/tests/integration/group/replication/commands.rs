@@ -59,7 +59,7 @@ fn a_removed_standby_counts_until_the_primary_confirms_the_quorum_without_it() {
 }
 
 #[test]
-fn a_standby_that_is_cloned_again_gets_no_readers() {
+fn a_standby_that_is_cloned_again_serves_no_reads() {
     let mut scenario = Scenario::new();
     let replication = &scenario.must(Action::Reinit(name("b"))).replication;
     assert!(replication.reinit.contains_key(&name("b")));

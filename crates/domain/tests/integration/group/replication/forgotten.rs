@@ -1,4 +1,4 @@
-//! A restored registry, and members that joined after its backup.
+//! Tests that a restored registry waits for members that joined after the registry's backup was taken.
 
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::group::replication::commands::Action;
@@ -30,7 +30,7 @@ fn a_group_of_one_waits_for_the_standby_that_its_member_names() {
     assert_eq!(to_await(&world, Role::Stopped), [], "the registry was never restored");
     let (from, to) = (Revision(1), Revision(1));
     world.state.leaps.push(RevisionBump { from, to });
-    assert_eq!(to_await(&world, Role::Primary), [], "its primary runs");
+    assert_eq!(to_await(&world, Role::Primary), [], "the primary is running, so no member is awaited");
     assert_eq!(to_await(&world, Role::Stopped), [name("vn-2")]);
 
     let order = Advance {
@@ -56,7 +56,7 @@ fn a_group_of_one_waits_for_the_standby_that_its_member_names() {
     }
     world.say(manage(remove)).outcome.unwrap();
     assert_eq!(decide(&world), Decision::Healthy);
-    assert_eq!(to_await(&world, Role::Stopped), [], "it was given up");
+    assert_eq!(to_await(&world, Role::Stopped), [], "vn-2 was removed, so it is no longer awaited");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The planner's decisions about members that run but do not work.
+//! The planner's decisions about members that are running but unhealthy.
 
 use reeve_domain::group::replication::commands::{Action, switchover_target};
 use reeve_domain::group::replication::{Cause, Durability, Lsn, Report, Role};
@@ -27,11 +27,15 @@ fn an_unhealthy_primary_is_replaced_only_by_a_healthy_standby() {
     #[rustfmt::skip]
     check(running, &[
         ("both standbys are healthy", |s| s.failing("a"), "elect PrimaryStopped"),
-        ("one is", |s| s.failing("a b"), "elect PrimaryStopped"),
+        ("one standby is healthy", |s| s.failing("a b"), "elect PrimaryStopped"),
         ("during a switchover", |s| s.switch_to("b").failing("a"), "elect PrimaryStopped"),
         ("every disk is full", |s| s.failing("a b c").without_readers(), "PrimaryUnhealthy"),
-        ("commits may be on a stopped standby", |s| s.failing("a").with_report("b", |r| r.role = Role::Stopped), "PrimaryUnhealthy"),
-        ("paused", |s| s.failing("a").must(Action::Pause { duration_ms: 9 }), "Paused"),
+        (
+            "commits may be on a stopped standby",
+            |s| s.failing("a").with_report("b", |r| r.role = Role::Stopped),
+            "PrimaryUnhealthy",
+        ),
+        ("failover is paused", |s| s.failing("a").must(Action::Pause { duration_ms: 9 }), "Paused"),
     ]);
 }
 
@@ -47,22 +51,26 @@ fn a_strict_primary_that_is_cut_off_from_all_standbys_is_replaced() {
     };
     #[rustfmt::skip]
     check(cut_off, &[
-        ("both wait for it", |s| s, "elect PrimaryStopped"),
+        ("neither standby receives WAL", |s| s, "elect PrimaryStopped"),
         ("a slow link still carries WAL", |s| s.with_report("b", |r| r.quiet_ms = 900), "healthy"),
         ("a successor would have no standby", |s| s.failing("b"), "healthy"),
-        ("it reaches one", |s| s.primary("a", "b"), "quorum b"),
-        ("available goes on alone", |s| s.durability(Durability::Available), "async quorum"),
+        ("the primary reaches one standby", |s| s.primary("a", "b"), "quorum b"),
+        ("durability `available` needs no standby", |s| s.durability(Durability::Available), "async quorum"),
     ]);
 }
 
 #[test]
-fn an_unhealthy_standby_leaves_the_reads_and_unless_it_is_the_last_of_a_strict_group_the_quorum() {
+fn an_unhealthy_standby_serves_no_reads_and_leaves_the_quorum_unless_a_strict_group_needs_it() {
     #[rustfmt::skip]
     check(running, &[
-        ("another is healthy", |s| s.failing("b"), "quorum c"),
-        ("none is", |s| s.failing("b c"), "SetReadable({})"),
-        ("available goes on alone", |s| s.durability(Durability::Available).failing("b c"), "async quorum"),
-        ("it does not return by itself", |s| s.failing("b c").without_readers(), "healthy"),
+        ("the other standby is healthy", |s| s.failing("b"), "quorum c"),
+        ("no standby is healthy", |s| s.failing("b c"), "SetReadable({})"),
+        (
+            "durability `available` needs no standby",
+            |s| s.durability(Durability::Available).failing("b c"),
+            "async quorum",
+        ),
+        ("unhealthy standbys are not made readable again", |s| s.failing("b c").without_readers(), "healthy"),
     ]);
     let mut scenario = running();
     scenario.failing("b");
@@ -83,9 +91,13 @@ fn a_standby_that_was_promoted_by_hand_neither_wins_nor_blocks_a_safe_election()
     };
     #[rustfmt::skip]
     check(electing, &[
-        ("the other has all that it acknowledged", |s| s.left_history("b", 5), "promote c"),
-        ("the other has less", |s| s.left_history("b", 6), "missing b"),
-        ("it was the primary", |s| s.standby("a", 9).left_history("a", 7).with_report("b", |r| r.role = Role::Stopped), "promote a"),
+        ("c has all the WAL that b acknowledged", |s| s.left_history("b", 5), "promote c"),
+        ("c lacks WAL that b acknowledged", |s| s.left_history("b", 6), "missing b"),
+        (
+            "the member that left the history is the old primary",
+            |s| s.standby("a", 9).left_history("a", 7).with_report("b", |r| r.role = Role::Stopped),
+            "promote a",
+        ),
     ]);
 }
 

@@ -30,14 +30,22 @@ fn an_election_begins_only_when_the_primary_has_stopped_or_can_be_replaced() {
     check(Scenario::new, &[
         ("all is well", |s| s.primary("a", "b c"), "healthy"),
         ("the primary's agent reports a crash", |s| s.stopped("a"), "elect PrimaryStopped"),
-        ("silent, with a valid lease", |s| s.quiet("b", 0).quiet("c", 0), "healthy"),
-        ("silent everywhere", |s| s.expire().quiet("b", 0).quiet("c", 0), "elect PrimaryLost"),
-        ("one standby still receives", |s| s.expire().quiet("b", 0).standby("c", 0), "PrimaryStillStreams"),
+        ("the primary is silent, but its lease is valid", |s| s.quiet("b", 0).quiet("c", 0), "healthy"),
+        (
+            "the primary is silent and its leases have expired",
+            |s| s.expire().quiet("b", 0).quiet("c", 0),
+            "elect PrimaryLost",
+        ),
+        ("one standby still receives WAL", |s| s.expire().quiet("b", 0).standby("c", 0), "PrimaryStillStreams"),
         ("one standby is lost too", |s| s.expire().quiet("b", 0), "missing c"),
-        ("paused", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1), "Paused"),
+        ("failover is paused", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1), "Paused"),
         ("the pause is over", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1).wait(1), "elect PrimaryLost"),
         ("a smaller quorum is not confirmed", |s| s.want("b").expire().quiet("b", 0), "missing c"),
-        ("it may run alone", |s| s.want("").expire().quiet("b", 0).quiet("c", 0), "NoSynchronousStandby"),
+        (
+            "the primary may be committing without a standby",
+            |s| s.want("").expire().quiet("b", 0).quiet("c", 0),
+            "NoSynchronousStandby",
+        ),
         ("the only member restarts itself", |s| s.shrink().stopped("a"), "healthy"),
         ("the only member came back as a standby", |s| s.shrink().standby("a", 0), "elect PrimaryStopped"),
     ]);
@@ -49,17 +57,25 @@ fn the_quorum_follows_the_local_standbys_that_stream() {
     check(Scenario::new, &[
         ("a stalled standby leaves", |s| s.primary("a", "b"), "quorum b"),
         ("a remote standby never joins", |s| s.primary("a", "b c r"), "healthy"),
-        ("strict keeps its last standbys", |s| s.primary("a", ""), "SetReadable({})"),
-        ("available goes on alone", |s| s.durability(Durability::Available).primary("a", ""), "async quorum "),
-        ("async waits for none", |s| s.durability(Durability::Async).primary("a", "b c"), "async quorum b c"),
-        ("the primary confirms", |s| s.want("b").primary("a", "b"), "ConfirmQuorum"),
-        ("it confirms an older one", |s| s.primary("a", "b c").want("b").want("b c"), "healthy"),
+        ("a strict group keeps its last standbys", |s| s.primary("a", ""), "SetReadable({})"),
+        (
+            "durability `available` needs no standby",
+            |s| s.durability(Durability::Available).primary("a", ""),
+            "async quorum ",
+        ),
+        (
+            "durability `async` waits for no standby",
+            |s| s.durability(Durability::Async).primary("a", "b c"),
+            "async quorum b c",
+        ),
+        ("the primary confirms the new quorum", |s| s.want("b").primary("a", "b"), "ConfirmQuorum"),
+        ("the primary confirms an older quorum", |s| s.primary("a", "b c").want("b").want("b c"), "healthy"),
         ("a switchover waits for the primary", |s| s.switch_to("b").primary("a", "b c"), "healthy"),
-        ("its target is lost", |s| s.switch_to("b").primary("a", "c"), "CancelSwitchover"),
-        ("its target stalls", |s| s.switch_to("b").primary("a", "c").stall("b", 29_000), "quorum c"),
-        ("it catches up", |s| s.switch_to("b").primary("a", "c").standby("b", 1), "quorum c"),
-        ("its target is slow", |s| s.switch_to("b").primary("a", "b c").stall("b", 60_000), "quorum c"),
-        ("its primary has stopped", |s| s.switch_to("b").stopped("a"), "elect Switchover"),
+        ("the switchover's target is lost", |s| s.switch_to("b").primary("a", "c"), "CancelSwitchover"),
+        ("the switchover's target stalls", |s| s.switch_to("b").primary("a", "c").stall("b", 29_000), "quorum c"),
+        ("the switchover's target is catching up", |s| s.switch_to("b").primary("a", "c").standby("b", 1), "quorum c"),
+        ("the switchover's target is slow", |s| s.switch_to("b").primary("a", "b c").stall("b", 60_000), "quorum c"),
+        ("the primary has stopped for the switchover", |s| s.switch_to("b").stopped("a"), "elect Switchover"),
     ]);
 }
 
@@ -67,17 +83,29 @@ fn the_quorum_follows_the_local_standbys_that_stream() {
 fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
     #[rustfmt::skip]
     check(|| electing(Cause::PrimaryStopped, None, None), &[
-        ("the most WAL", |s| s.stopped("a").standby("b", 5).standby("c", 6), "promote c with b"),
-        ("never the remote standby", |s| s.stopped("a").standby("b", 5).standby("c", 5).standby("r", 9), "promote b with c"),
+        ("the standby with the most WAL wins", |s| s.stopped("a").standby("b", 5).standby("c", 6), "promote c with b"),
+        (
+            "the remote standby never wins",
+            |s| s.stopped("a").standby("b", 5).standby("c", 5).standby("r", 9),
+            "promote b with c",
+        ),
         ("one report is not enough", |s| s.stopped("a").standby("b", 5), "missing c"),
         ("a standby lease may be valid", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
         ("the registry lease may be valid", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
-        ("both have expired", |s| s.expire().quiet("b", 5).quiet("c", 5), "promote b with c"),
+        ("both leases have expired", |s| s.expire().quiet("b", 5).quiet("c", 5), "promote b with c"),
         ("no standby is safe", |s| s.standby("a", 7).standby("b", 5), "promote a with b"),
         ("a standby is about to report", |s| s.standby("a", 7).standby("b", 5).late("c"), "missing c"),
-        ("it never does", |s| s.standby("a", 7).standby("b", 5).late("c").expire(), "promote a with b"),
-        ("paused", |s| s.pause(9).stopped("a").standby("b", 5).standby("c", 5), "Paused"),
-        ("paused, and back", |s| s.pause(9).standby("a", 5).standby("b", 5).standby("c", 5), "promote a with b c"),
+        (
+            "the late standby never reports",
+            |s| s.standby("a", 7).standby("b", 5).late("c").expire(),
+            "promote a with b",
+        ),
+        ("failover is paused", |s| s.pause(9).stopped("a").standby("b", 5).standby("c", 5), "Paused"),
+        (
+            "failover is paused, and the old primary is back",
+            |s| s.pause(9).standby("a", 5).standby("b", 5).standby("c", 5),
+            "promote a with b c",
+        ),
         (
             "async, and the old primary has more",
             |s| s.make_async().standby("a", 7).standby("b", 5).standby("c", 5),
@@ -90,23 +118,43 @@ fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
 fn a_switchover_needs_only_a_standby_with_the_final_wal() {
     #[rustfmt::skip]
     check(|| electing(Cause::Switchover, Some("c"), Some(5)), &[
-        ("the target has it", |s| s.stopped("a").standby("c", 6), "promote c with async "),
-        ("a follower is about to report", |s| s.stopped("a").standby("c", 6).late("b"), "FinalWalMissing"),
-        ("it has", |s| s.stopped("a").standby("c", 6).standby("b", 6), "promote c with b"),
-        ("it does not", |s| s.stopped("a").standby("c", 6).late("b").wait(500), "promote c with async "),
-        ("another has it", |s| s.stopped("a").standby("b", 6).standby("c", 5), "FinalWalMissing"),
+        ("the target has the final WAL", |s| s.stopped("a").standby("c", 6), "promote c with async "),
+        ("another standby is about to report", |s| s.stopped("a").standby("c", 6).late("b"), "FinalWalMissing"),
+        ("the other standby has reported", |s| s.stopped("a").standby("c", 6).standby("b", 6), "promote c with b"),
+        (
+            "the other standby does not report in time",
+            |s| s.stopped("a").standby("c", 6).late("b").wait(500),
+            "promote c with async ",
+        ),
+        (
+            "only another standby has the final WAL",
+            |s| s.stopped("a").standby("b", 6).standby("c", 5),
+            "FinalWalMissing",
+        ),
         ("the old primary is back", |s| s.standby("a", 6).standby("b", 6), "promote a with b"),
-        ("neither comes back", |s| s.stopped("a").standby("b", 6).expire(), "promote b with async "),
+        (
+            "neither the target nor the old primary comes back",
+            |s| s.stopped("a").standby("b", 6).expire(),
+            "promote b with async ",
+        ),
         ("the target is slow", |s| s.standby("a", 6).standby("b", 6).late("c").expire(), "FinalWalMissing"),
-        ("too slow", |s| s.standby("a", 6).standby("b", 6).late("c").wait(20_000), "promote b with async "),
+        (
+            "the target is too slow",
+            |s| s.standby("a", 6).standby("b", 6).late("c").wait(20_000),
+            "promote b with async ",
+        ),
         (
             "async, and the old primary's agent has left",
             |s| s.make_async().standby("b", 5).standby("c", 5).expire().quiet("b", 5).quiet("c", 5),
             "FinalWalMissing",
         ),
-        ("no standby has it", |s| s.stopped("a").standby("b", 5).standby("c", 4).expire(), "promote b with c"),
         (
-            "async, and no standby has it",
+            "no standby has the final WAL",
+            |s| s.stopped("a").standby("b", 5).standby("c", 4).expire(),
+            "promote b with c",
+        ),
+        (
+            "async, and no standby has the final WAL",
             |s| s.make_async().stopped("a").standby("b", 5).standby("c", 4).expire(),
             "FinalWalMissing",
         ),
@@ -117,12 +165,16 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
 fn a_forced_failover_waits_for_the_leases_that_it_can_see() {
     #[rustfmt::skip]
     check(|| electing(Cause::Forced, Some("r"), None), &[
-        ("too early", |s| s.quiet("r", 1), "LeaseValid"),
-        ("a lost site", |s| s.expire().quiet("r", 1), "promote r with async "),
+        ("the registry's lease may still be valid", |s| s.quiet("r", 1), "LeaseValid"),
+        ("the primary's whole site is lost", |s| s.expire().quiet("r", 1), "promote r with async "),
         ("the target is missing", |s| s.expire().quiet("b", 5).quiet("c", 5), "NoCandidate"),
         ("the old primary does not win meanwhile", |s| s.standby("a", 5).standby("r", 1), "LeaseValid"),
         ("a standby has just extended the lease", |s| s.expire().quiet("r", 1).standby("b", 5), "LeaseValid"),
-        ("that standby is stuck", |s| s.expire().expire().expire().quiet("r", 1).late("b"), "promote r with async "),
+        (
+            "a standby never learns of the election",
+            |s| s.expire().expire().expire().quiet("r", 1).late("b"),
+            "promote r with async ",
+        ),
     ]);
 }
 
@@ -136,22 +188,30 @@ fn a_promotion_ends_with_a_confirmed_quorum_or_a_new_election() {
     #[rustfmt::skip]
     check(promoting, &[
         ("not promoted yet", |s| s, "promoting b"),
-        ("confirmed", |s| s.primary("b", "c"), "Open { timeline: 1 }"),
-        ("not confirmed", |s| s.primary("b", "c").want("c"), "promoting b"),
+        ("the quorum is confirmed", |s| s.primary("b", "c"), "Open { timeline: 1 }"),
+        ("the quorum is not confirmed", |s| s.primary("b", "c").want("c"), "promoting b"),
         ("another standby streams instead", |s| s.want("c").primary("b", "a").want("c"), "quorum a"),
         ("strict, without a standby", |s| s.want("").primary("b", ""), "b needs a standby"),
-        ("available", |s| s.durability(Durability::Available).want("").primary("b", ""), "Open { timeline: 1 }"),
+        (
+            "`available`, without a standby",
+            |s| s.durability(Durability::Available).want("").primary("b", ""),
+            "Open { timeline: 1 }",
+        ),
         ("the candidate gives up", |s| s.gives_up("b"), "elect PrimaryStopped"),
         ("the candidate crashes", |s| s.stopped("b"), "elect PrimaryStopped"),
         ("the candidate is silent", |s| s.silent("b"), "elect PrimaryStopped"),
         (
-            "the others had begun to copy from it",
+            "the other members had begun to clone the candidate",
             |s| s.stopped("b").commit().stopped("a").stopped("c").standby("b", 7),
             "promote b with async ",
         ),
-        ("it gets a second try", |s| s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6), "promote b with c"),
         (
-            "it gets no third attempt",
+            "the candidate gets a second attempt",
+            |s| s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6),
+            "promote b with c",
+        ),
+        (
+            "the candidate gets no third attempt",
             |s| {
                 s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6).commit();
                 s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6)
@@ -243,16 +303,32 @@ fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
     };
     #[rustfmt::skip]
     check(chosen, &[
-        ("an agent that does not know of it", |s| s.uses_lease(0), "healthy"),
-        ("the longer lease still runs", |s| s.uses_lease(3_000), "healthy"),
-        ("not confirmed", |s| s.uses_lease(3_000).all_silent_for(1_010), "healthy"),
-        ("it confirms", |s| s.uses_lease(1_000), "ConfirmLease { length_ms: 1000 }"),
-        ("a report from before the last choice", |s| s.uses_lease(1_000).lease(3_000).lease(1_000), "healthy"),
+        ("the agent does not report a lease", |s| s.uses_lease(0), "healthy"),
+        ("the primary still uses the longer lease", |s| s.uses_lease(3_000), "healthy"),
+        ("the short lease is not confirmed", |s| s.uses_lease(3_000).all_silent_for(1_010), "healthy"),
+        ("the primary confirms the short lease", |s| s.uses_lease(1_000), "ConfirmLease { length_ms: 1000 }"),
+        (
+            "the report predates the last change of the lease",
+            |s| s.uses_lease(1_000).lease(3_000).lease(1_000),
+            "healthy",
+        ),
         ("confirmed, and valid", |s| s.uses_lease(1_000).commit().all_silent_for(1_009), "healthy"),
         ("confirmed, and expired", |s| s.uses_lease(1_000).commit().all_silent_for(1_010), "elect PrimaryLost"),
-        ("the election waits no longer", |s| s.uses_lease(1_000).commit().all_silent_for(1_010).commit().all_silent_for(1_010), "promote b with c"),
-        ("a longer one counts at once", |s| s.uses_lease(1_000).commit().lease(3_000).all_silent_for(1_010), "healthy"),
-        ("its agent was downgraded", |s| s.uses_lease(1_000).commit().uses_lease(0), "ConfirmLease { length_ms: 3000 }"),
+        (
+            "the election waits only for the short lease",
+            |s| s.uses_lease(1_000).commit().all_silent_for(1_010).commit().all_silent_for(1_010),
+            "promote b with c",
+        ),
+        (
+            "a longer lease counts at once",
+            |s| s.uses_lease(1_000).commit().lease(3_000).all_silent_for(1_010),
+            "healthy",
+        ),
+        (
+            "the primary's agent was downgraded",
+            |s| s.uses_lease(1_000).commit().uses_lease(0),
+            "ConfirmLease { length_ms: 3000 }",
+        ),
     ]);
     let mut scenario = chosen();
     scenario.uses_lease(1_000).commit().replication.forget_quorum(Revision(90));

@@ -30,11 +30,15 @@ fn the_quorum_prefers_standbys_that_may_be_promoted_and_are_in_another_zone() {
         ("three zones", |s| s.zones("x y z").primary("a", "b c"), "healthy"),
         ("one zone", |s| s.zones("x x x").primary("a", "b c"), "healthy"),
         ("two zones", |s| s.zones("x x y").primary("a", "b c"), "quorum c"),
-        ("the other zone stalls", |s| s.zones("x x y").want("c").primary("a", "b"), "quorum b"),
-        ("never promoted", |s| s.priority("c", 0).primary("a", "b c"), "quorum b"),
-        ("but better than none", |s| s.priority("c", 0).want("b").primary("a", "c"), "quorum c"),
+        ("the standby in the other zone stalls", |s| s.zones("x x y").want("c").primary("a", "b"), "quorum b"),
+        ("a standby with priority 0 leaves the quorum", |s| s.priority("c", 0).primary("a", "b c"), "quorum b"),
         (
-            "an election could not end",
+            "a standby with priority 0 is better than no standby",
+            |s| s.priority("c", 0).want("b").primary("a", "c"),
+            "quorum c",
+        ),
+        (
+            "no election begins if every standby has priority 0",
             |s| s.priority("b", 0).priority("c", 0).expire().quiet("b", 5).quiet("c", 5),
             "NeverPromoted",
         ),
@@ -46,12 +50,24 @@ fn a_priority_decides_only_between_standbys_that_have_every_commit() {
     #[rustfmt::skip]
     check(|| electing(Cause::PrimaryStopped, None, None), &[
         ("equal WAL", |s| s.priority("c", 90).stopped("a").standby("b", 5).standby("c", 5), "promote c with b"),
-        ("less WAL", |s| s.priority("c", 90).stopped("a").standby("b", 6).standby("c", 5), "promote b with c"),
-        ("never", |s| s.priority("b", 0).stopped("a").standby("b", 5).standby("c", 5), "promote c with b"),
-        ("never, and ahead", |s| s.priority("b", 0).stopped("a").standby("b", 6).standby("c", 5), "NeverPromoted"),
-        ("the old primary instead", |s| s.priority("b", 0).standby("a", 6).standby("b", 6).standby("c", 5), "promote a with b c"),
         (
-            "forced",
+            "the preferred standby has less WAL",
+            |s| s.priority("c", 90).stopped("a").standby("b", 6).standby("c", 5),
+            "promote b with c",
+        ),
+        ("b has priority 0", |s| s.priority("b", 0).stopped("a").standby("b", 5).standby("c", 5), "promote c with b"),
+        (
+            "b has priority 0 and the most WAL",
+            |s| s.priority("b", 0).stopped("a").standby("b", 6).standby("c", 5),
+            "NeverPromoted",
+        ),
+        (
+            "the old primary has as much WAL as b, which has priority 0",
+            |s| s.priority("b", 0).standby("a", 6).standby("b", 6).standby("c", 5),
+            "promote a with b c",
+        ),
+        (
+            "a forced failover skips b, which has priority 0",
             |s| s.priority("b", 0).must(failover(None, true)).expire().quiet("b", 6).quiet("c", 5),
             "promote c with async ",
         ),
@@ -59,7 +75,11 @@ fn a_priority_decides_only_between_standbys_that_have_every_commit() {
     #[rustfmt::skip]
     check(|| electing(Cause::PrimaryStopped, None, Some(4)), &[
         ("a clean stop", |s| s.priority("c", 90).stopped("a").standby("b", 5).standby("c", 5), "promote c with b"),
-        ("never", |s| s.priority("b", 0).stopped("a").standby("b", 5).standby("c", 5), "promote c with b"),
+        (
+            "a clean stop, and b has priority 0",
+            |s| s.priority("b", 0).stopped("a").standby("b", 5).standby("c", 5),
+            "promote c with b",
+        ),
     ]);
 }
 

@@ -31,7 +31,7 @@ impl Scenario {
         self
     }
 
-    /// Adds reports from every member except `b`. In this story, `b` replaced `a` as the primary in epoch 2.
+    /// Adds reports from every member except `b`. In this scenario, `b` replaced `a` as the primary in epoch 2.
     fn without_b(&mut self) -> &mut Scenario {
         self.holds("a", 1, 5).holds("c", 2, 8).holds("r", 2, 7)
     }
@@ -50,9 +50,13 @@ fn the_election_begins_when_all_members_are_back_in_whatever_order() {
     }
     #[rustfmt::skip]
     check(restored, &[
-        ("only the former primary", |s| s.stopped("a").expire(), "waits for b c r"),
+        ("only the former primary is back", |s| s.stopped("a").expire(), "waits for b c r"),
         ("a strict group may have changed its durability", |s| s.without_b().expire(), "waits for b"),
-        ("a member in another region", |s| s.stopped("a").stopped("b").stopped("c").expire(), "waits for r"),
+        (
+            "the member in another region is absent",
+            |s| s.stopped("a").stopped("b").stopped("c").expire(),
+            "waits for r",
+        ),
         ("a group that is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
         ("the primary still runs", |s| s.primary("a", "b c r"), "ConfirmQuorum"),
         (
@@ -71,14 +75,34 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
     #[rustfmt::skip]
     check(electing, &[
         ("no position yet", |s| s, "waits for a b c r"),
-        ("nothing has happened", |s| s.holds("a", 1, 5).holds("b", 1, 5).holds("c", 1, 4).holds("r", 1, 4), "promote a with b c"),
-        ("a failover", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9), "distrust a"),
-        ("then", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9).commit(), "promote b with c"),
-        ("a pause favours no old primary", |s| s.pause(600_000).without_b().holds("b", 2, 9).commit(), "promote b with c"),
-        ("one is absent", |s| s.without_b().wait(600_000), "waits for b"),
-        ("two are absent", |s| s.without_b().silent("c").wait(600_000), "waits for b c"),
-        ("a person accepts the loss", |s| s.must(failover(None, true)).holds("a", 1, 5), "LeaseValid"),
-        ("after a lease", |s| s.must(failover(None, true)).holds("a", 1, 5).expire().commit(), "promote a with async "),
+        (
+            "no failover has happened since the backup",
+            |s| s.holds("a", 1, 5).holds("b", 1, 5).holds("c", 1, 4).holds("r", 1, 4),
+            "promote a with b c",
+        ),
+        (
+            "a failover has happened since the backup",
+            |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9),
+            "distrust a",
+        ),
+        (
+            "after the former primary is distrusted",
+            |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9).commit(),
+            "promote b with c",
+        ),
+        (
+            "a pause does not favour the former primary",
+            |s| s.pause(600_000).without_b().holds("b", 2, 9).commit(),
+            "promote b with c",
+        ),
+        ("one member is absent", |s| s.without_b().wait(600_000), "waits for b"),
+        ("two members are absent", |s| s.without_b().silent("c").wait(600_000), "waits for b c"),
+        ("an operator accepts the loss", |s| s.must(failover(None, true)).holds("a", 1, 5), "LeaseValid"),
+        (
+            "the loss is accepted and the lease has expired",
+            |s| s.must(failover(None, true)).holds("a", 1, 5).expire().commit(),
+            "promote a with async ",
+        ),
     ]);
 }
 

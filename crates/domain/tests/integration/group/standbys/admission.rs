@@ -28,7 +28,7 @@ fn after(world: &mut TestCluster, serial: u64, outcomes: &[Outcome]) -> Vec<Stri
 }
 
 #[test]
-fn a_tenant_has_rules_from_the_step_that_adds_them_to_the_step_that_removes_them() {
+fn a_tenant_has_hba_rules_from_the_step_that_adds_them_to_the_step_that_removes_them() {
     use Outcome::{Done, Failed};
     let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "undone", "vn", None);

@@ -38,7 +38,7 @@ fn announced(applied: &Applied) -> usize {
 }
 
 #[test]
-fn a_new_primary_is_named_once_it_has_confirmed_its_own_promotion() {
+fn tenants_resolve_to_a_new_primary_once_it_has_confirmed_its_own_promotion() {
     let mut world = world(true);
     world.announce_current_agents();
     let before = world.advance(elect()).revision;

@@ -34,7 +34,7 @@ fn report(world: &mut TestCluster, member: &str, change: impl FnOnce(&mut Status
 }
 
 #[test]
-fn a_window_is_read_as_people_write_it() {
+fn maintenance_windows_are_parsed_in_their_common_forms() {
     // 5 January 1970 was a Monday.
     let at = |day: u64, hour: u64| Stamp(((4 + day) * 24 + hour) * 3_600_000);
     for (text, shown, inside, outside) in [
@@ -127,7 +127,7 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
 }
 
 #[test]
-fn streams_cause_a_restart_only_in_a_maintenance_window() {
+fn a_wal_level_change_for_streams_causes_a_restart_only_in_a_maintenance_window() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     let next = |world: &TestCluster| {
         let group = &world.state.groups[&name("vn-1")];

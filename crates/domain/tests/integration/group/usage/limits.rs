@@ -32,7 +32,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
 }
 
 #[test]
-fn a_tenant_can_move_to_a_region_that_it_allows_later_and_its_copies_keep_the_former_one_allowed() {
+fn a_tenant_can_move_to_a_newly_allowed_region_and_a_region_with_its_data_cannot_be_disallowed() {
     let mut world = archiving();
     let archived = report(&world, "vn-1", &[(1, 2)]);
     send(&mut world, archived);
@@ -58,7 +58,7 @@ fn a_tenant_can_move_to_a_region_that_it_allows_later_and_its_copies_keep_the_fo
 }
 
 #[test]
-fn a_region_without_copies_can_be_removed_and_a_second_store_counts() {
+fn a_region_can_be_disallowed_only_if_no_store_or_store_copy_there_has_the_tenants_backups() {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     allow(&mut world, "vn eu").unwrap();
@@ -90,7 +90,7 @@ fn only_a_tenant_that_is_alone_becomes_dedicated() {
 }
 
 #[test]
-fn a_refused_limit_leaves_the_rest_of_the_update_undone() {
+fn a_refused_limit_rejects_the_whole_update() {
     let mut world = cluster();
     let connections = |limit| {
         let mut order = unchanged(1);

@@ -1,4 +1,4 @@
-//! Plans of a rebalance from State and from agents' reports, and the averages that they use.
+//! Tests the planning of a rebalance from State and agents' reports, and the load averages that a plan uses.
 
 use reeve_domain::group::usage::average::Averages;
 use reeve_domain::group::usage::disk::{Disk, Purpose};
@@ -212,7 +212,7 @@ fn load_is_averaged_and_expires() {
     let mean = averages.of(&tenant(1), at(100)).unwrap().query_seconds;
     assert!((mean - 0.5).abs() < 1e-9, "{mean}");
     assert_eq!(averages.window_ms(&group.name, at(100)), Some(500_000));
-    assert_eq!(averages.of(&tenant(3), at(100)), None, "it is on another group");
+    assert_eq!(averages.of(&tenant(3), at(100)), None, "tenant 3 is on another group");
     assert_eq!(averages.of(&tenant(1), at(107)), None);
     assert_eq!(averages.window_ms(&group.name, at(107)), None);
 }

@@ -62,24 +62,24 @@ fn after<'a>(tenants: &[Tenant<'a>], found: &Found) -> Vec<Tenant<'a>> {
 #[test]
 fn few_moves_even_out_size_and_load() {
     for (why, fleet, expected) in [
-        ("even", "10 10 | 20", ""),
-        ("within the tolerance", "50 45 5 | 85", ""),
-        ("within the least gap", "1 |", ""),
+        ("the groups are already even", "10 10 | 20", ""),
+        ("the difference is within the tolerance", "50 45 5 | 85", ""),
+        ("the difference does not exceed the minimum size gap", "1 |", ""),
         ("one large move, not many small", "5 5 5 5 5 5 30 |", "30>1"),
-        ("an empty group each", "10 10 10 | |", "10>1 10>2"),
+        ("each empty group gets one tenant", "10 10 10 | |", "10>1 10>2"),
         ("a lone tenant would only change places", "100 |", ""),
         ("small tenants do not make up for a huge one", "100 2 2 2 2 |", ""),
-        ("load", "1/2000 2/2000 10 | 13", "1>1"),
-        ("little load", "5/100 5/100 | 10", ""),
-        ("the move that helps both", "21/1000 20 9/1000 | 10", "21>1"),
-        ("no group", "", ""),
+        ("the sizes are even, but the load is not", "1/2000 2/2000 10 | 13", "1>1"),
+        ("the load is too low to justify a move", "5/100 5/100 | 10", ""),
+        ("a move that evens out both size and load is preferred", "21/1000 20 9/1000 | 10", "21>1"),
+        ("the fleet has no tenants", "", ""),
     ] {
         assert_eq!(moves(fleet, |_| {}), expected, "{why}");
     }
 }
 
 #[test]
-fn a_target_takes_what_it_has_room_for() {
+fn moves_respect_the_targets_capacity() {
     type Change = fn(&mut [Group<'_>]);
     let cases: [(&str, Change, &str); 5] = [
         ("10 10 10 10 |", |groups| groups[1].room_databases = 1, "10>1"),

@@ -64,11 +64,11 @@ fn the_forecast_follows_the_last_hour() {
         let mut trend = Trend::default();
         (0..=until_s).step_by(5).fold(None, |_, second| trend.add(second, free(second)))
     };
-    assert_eq!(forecast(295, |s| 100_000 - 10 * s), None, "too short");
+    assert_eq!(forecast(295, |s| 100_000 - 10 * s), None, "the history is too short for a forecast");
     assert_eq!(forecast(1_000, |s| 100_000 - 10 * s), Some(9_000));
     assert_eq!(forecast(1_000, |_| 100_000), None);
     assert_eq!(forecast(1_000, |s| 100_000 + s), None);
-    assert_eq!(forecast(5_000, |s| 100_000 - 10 * s.min(1_000)), None, "it has stopped filling");
+    assert_eq!(forecast(5_000, |s| 100_000 - 10 * s.min(1_000)), None, "the disk has stopped filling");
     let enlarged = |s: u64| if s < 500 { 9_000 } else { 100_000 - 10 * s };
     assert_eq!(forecast(1_000, enlarged), Some(9_000));
 }
@@ -118,7 +118,7 @@ fn placement_skips_a_group_while_it_is_short_of_capacity() {
 }
 
 #[test]
-fn each_alert_follows_from_its_figure() {
+fn each_usage_alert_is_raised_at_its_threshold() {
     let mut world = cluster();
     upgrade_agents(&mut world);
     set(&mut world, quota(GIB, true, None)).unwrap();

@@ -163,7 +163,7 @@ fn time_in_the_queue_does_not_count_towards_a_steps_timeout() {
     finish(&mut world, 11);
     let step = &world.state.operations[&world.operation(12)].steps[0];
     assert_eq!(step.started, Some(Stamp(world.now)));
-    assert!(world.timeout(&world.operation(12)).unwrap().outcome.is_err(), "it has time left");
+    assert!(world.timeout(&world.operation(12)).unwrap().outcome.is_err(), "the step has not timed out yet");
 }
 
 #[test]
@@ -425,7 +425,7 @@ fn a_regions_limit_does_not_count_operations_on_silent_agents() {
         world.state.tenants[&TenantId::from_random(tenant)].placement.group.clone()
     };
     let (first, second): (Vec<u64>, Vec<u64>) = (1..=4).partition(|n| server(&world, *n) == name("vn-1"));
-    assert_eq!((first.len(), second.len()), (2, 2), "the emptiest is chosen");
+    assert_eq!((first.len(), second.len()), (2, 2), "each tenant goes to the emptiest server");
     world.limit(8, 2);
     scan(&mut world, 11, first[0], SchedulingOptions::default());
     scan(&mut world, 12, first[1], SchedulingOptions::default());
@@ -439,7 +439,7 @@ fn a_regions_limit_does_not_count_operations_on_silent_agents() {
         plan_queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
     };
     assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "the running operations fill the limit");
-    assert_eq!(plan(&world, &[]), [], "no agent could run them");
+    assert_eq!(plan(&world, &[]), [], "nothing starts while every agent is silent");
     let due = plan(&world, &["vn-2"]);
     let both = [13, 14].map(|n| StartOperation { operation: world.operation(n) });
     assert_eq!(due, both);

@@ -1,6 +1,7 @@
 //! Property tests of the queue, with random requests, reports, cancellations and limits.
 //!
-//! No operation stays queued if it could start, no tenant has two running, no limit is exceeded, and all finish.
+//! The properties: no operation stays queued if it could start, no tenant has two running operations, no limit is
+//! exceeded, and all operations finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,13 +102,21 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
     assert!(at_work.values().all(|count| *count == 1), "{at_work:?}");
     for operation in open().filter(|o| o.status == Status::Queued) {
         let tenant = state.tenants.get(&operation.tenant).expect("a queued operation's tenant exists");
-        assert!(tenant.operation.is_some(), "{} waits for nothing", operation.id);
+        assert!(
+            tenant.operation.is_some(),
+            "{} is queued, but no operation has locked its tenant",
+            operation.id
+        );
         assert!(operation.steps.iter().all(|s| s.started.is_none()), "a queued operation has started a step");
         if tenant.operation.as_ref() == Some(&operation.id) {
             let limits = state.cluster.operation_limits();
             let here = servers.get(tenant.placement.group.as_str()).copied().unwrap_or_default();
             // Each region has one server here, so the lower of the two limits applies.
-            assert!(here >= limits.per_server.min(limits.per_region), "{} could start", operation.id);
+            assert!(
+                here >= limits.per_server.min(limits.per_region),
+                "{} is queued although it could start",
+                operation.id
+            );
         }
     }
     servers

@@ -105,7 +105,7 @@ fn a_template_goes_where_the_channel_has_tenants_and_needs_a_new_agent() {
 }
 
 #[test]
-fn a_rollout_runs_no_more_commands_than_its_jobs_and_pauses_without_its_runner() {
+fn a_rollout_keeps_to_its_job_limit_and_pauses_without_its_runner() {
     let mut world = with_tenants();
     // This becomes the seventh version, although it is named `v2`.
     let two_jobs = |serial| Exec { jobs: 2, ..order(serial, "v2") };

@@ -1,4 +1,5 @@
-//! Histories that change: repairs, baselines, dumps that grow, gaps, and tenants that change their channel.
+//! Tests changes to a channel's migration history: repairs, baselines, migrations added after a dump, and gaps.
+//! Also tests tenants that switch to another channel.
 
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{SchedulingOptions, StepResult};
@@ -103,7 +104,7 @@ fn place(world: &TestCluster) -> (&str, u32, Vec<u32>) {
 }
 
 #[test]
-fn a_repair_changes_a_text_and_keeps_its_number() {
+fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
     let changed = "a b2 c d e f g";
     assert_refused(push(&mut cluster(), repair(changed, "b")), "upgrade agent");
     let mut world = upgraded();

@@ -102,7 +102,7 @@ fn a_rollout_pauses_at_the_first_failure_over_its_budget() {
 }
 
 #[test]
-fn a_selection_takes_its_own_tenants_and_those_that_come_later() {
+fn a_rollout_migrates_only_selected_tenants_including_those_created_later() {
     let mut world = cluster();
     let selection = Selection { regions: vec![name("vn")], labels: [("tier".into(), "free".into())].into() };
     start(&mut world, Start { selection, ..one_wave() });
@@ -115,7 +115,7 @@ fn a_selection_takes_its_own_tenants_and_those_that_come_later() {
 }
 
 #[test]
-fn a_rollback_leaves_tenants_that_had_the_version_before_the_rollout() {
+fn a_rollback_skips_tenants_that_had_the_version_before_the_rollout() {
     let cases = [(Some("free"), [7, 6, 7, 6, 6, 6], 6), (None, [7, 7, 7, 6, 6, 6], 7)];
     for (tier, expected, current) in cases {
         let mut world = cluster();

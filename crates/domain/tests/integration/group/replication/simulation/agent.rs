@@ -50,7 +50,7 @@ pub struct Saved {
     pub reinit: Revision,
 }
 
-/// The agent's memory.
+/// What the agent keeps in memory, and loses when it restarts.
 #[derive(Debug, Default)]
 pub struct Agent {
     topology: Option<Topology>,

@@ -18,7 +18,7 @@ pub struct Faults {
     /// The host is powered off or frozen. For the registry, this means that it has no quorum.
     pub host_stopped_until: [u64; HOSTS + 1],
     pub agent_down_until: [u64; HOSTS],
-    /// Until then the guard does not run. After a host thaws, PostgreSQL may run before its guard does.
+    /// The guard does not run until this time. After a host thaws, PostgreSQL may run before its guard does.
     pub guard_late_until: [u64; HOSTS],
     /// Network cuts, indexed by sender and then by receiver.
     pub cut_until: [[u64; HOSTS + 1]; HOSTS + 1],
@@ -154,12 +154,12 @@ impl World {
             }
             4 => {
                 faults.cut_until[victim][other] = until;
-                return "cut from the other, one way";
+                return "cut off from the other host, in one direction";
             }
             5 => ("cut from the registry", vec![victim], REGISTRY..=REGISTRY),
             6 => ("cut from all members", vec![victim], 0..=HOSTS - 1),
             7 => ("isolated", vec![victim], 0..=REGISTRY),
-            _ => ("isolated with the other", vec![victim, other], 0..=REGISTRY),
+            _ => ("isolated together with the other host", vec![victim, other], 0..=REGISTRY),
         };
         for peer in peers.filter(|peer| !cut_off.contains(peer)) {
             for member in &cut_off {

@@ -63,7 +63,10 @@ fn faults_cause_no_second_writer_no_lost_commit_and_no_lasting_outage() {
     }
     println!("{count} seeds, {promotions} promotions, {commits} acknowledged commits");
     if count >= SEEDS {
-        assert!(promotions > count && commits > 20 * count, "too little happened");
+        assert!(
+            promotions > count && commits > 20 * count,
+            "the simulation had too few promotions or commits to prove anything"
+        );
     }
 }
 
@@ -72,11 +75,11 @@ fn is_caught(bug: Bug, is_expected: fn(Violation) -> bool) -> bool {
 }
 
 #[test]
-fn an_agent_that_ignores_its_lease_is_caught_as_a_second_writer() {
+fn the_checks_find_a_second_writer_if_agents_ignore_their_leases() {
     assert!(is_caught(Bug::IgnoresLease, |found| matches!(found, Violation::TwoWriters(..))));
 }
 
 #[test]
-fn an_agent_that_reports_only_replayed_wal_is_caught_losing_a_commit() {
+fn the_checks_find_a_lost_commit_if_agents_report_only_replayed_wal() {
     assert!(is_caught(Bug::ReportsBeforeReplayEnds, |found| matches!(found, Violation::LostCommit { .. })));
 }

@@ -119,9 +119,9 @@ mod tests {
             "\n",
         ];
         for text in hostile {
-            let env = env(json!({"before": 1, "value": text, "z_behind": 2})).unwrap();
-            assert_eq!(sourced(&env, "VALUE", dir.path()), text, "{env}");
-            assert_eq!(sourced(&env, "Z_BEHIND", dir.path()), "2", "{env}");
+            let script = env(json!({"before": 1, "value": text, "z_behind": 2})).unwrap();
+            assert_eq!(sourced(&script, "VALUE", dir.path()), text, "{script}");
+            assert_eq!(sourced(&script, "Z_BEHIND", dir.path()), "2", "{script}");
             let key = env(json!({"labels": {(text): "held"}})).unwrap();
             let name = key.split_once('=').unwrap().0;
             assert_eq!(sourced(&key, name, dir.path()), "held", "{key}");

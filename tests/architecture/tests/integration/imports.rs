@@ -32,8 +32,9 @@ fn planted(text: &str) -> Vec<(String, String)> {
 
 #[test]
 fn use_trees_are_expanded() {
-    let found =
-        paths("use std::{collections::BTreeMap, fs::{self, File}, io as other};\nfn f() { a::b(c::d) } // std::net");
+    let found = paths(
+        "use std::{collections::BTreeMap, fs::{self, File}, io as other};\nfn f() { a::b(c::d) } // std::net",
+    );
     let want = ["std::collections::BTreeMap", "std::fs::self", "std::fs::File", "std::io", "a::b", "c::d"];
     for path in want {
         assert!(found.contains(path), "{path} is missing in {found:?}");

@@ -56,7 +56,7 @@ impl Tally {
         self.latencies.as_ref().map_or(0, Histogram::len)
     }
 
-    /// Successful calls per second, up to the end of the last one.
+    /// Successful calls per second, up to the end of the last call, whether it succeeded or failed.
     pub fn per_second(&self) -> f64 {
         let span = self.until.saturating_sub(self.from).as_secs_f64();
         if span > 0.0 { self.count() as f64 / span } else { 0.0 }

@@ -31,8 +31,8 @@ const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Saves the keys that release 0.2 announced, which included deferrable ones. They are put back after the upgrade, so
-/// that their correction reaches the sinks as an ordinary key change.
+/// Saves the keys that release 0.2 announced to the sinks. That release wrongly used deferrable keys too. The upgrade
+/// puts the saved keys back, so the stream later sees a difference and sends it as an ordinary key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
@@ -71,7 +71,7 @@ pub async fn install(
         (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
         _ => format!("{CREATE_PUBLICATIONS}; {create};"),
     };
-    // Creating a slot, or the next commit, flushes the WAL.
+    // The commit need not wait for the disk, because creating a slot or the next commit flushes the WAL.
     let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
     sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut *session).await?;
 
@@ -96,7 +96,7 @@ pub async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The tables as the schema changes in the WAL last described them. Call after [`install`].
+/// The latest description of each table that was written to the WAL. Call after [`install`].
 pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     match polling::is_used(server) {
         true => polling::recorded(session).await,

@@ -33,7 +33,8 @@ const OWNER: &str = "ctl_owner";
 const OWN_CONTROL_ROLES: [&str; 6] =
     [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
 
-/// The pool's size. Together with the lock's session and the observer's, an idle agent holds at most four connections.
+/// The size of the admin pool. An idle agent holds at most two more connections: one for the acting agent's lock, and
+/// one for [`Server::observer`].
 const IDLE_MAX: usize = 2;
 
 const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \
@@ -88,8 +89,8 @@ impl Server {
         }
     }
 
-    /// A handle whose sessions do not need the acting agent's lock, and that a takeover leaves open. Use it only to
-    /// read.
+    /// A handle for reading only. Its sessions do not need the acting agent's lock, and they stay open when another agent
+    /// takes over the server.
     pub fn observer(&self) -> Server {
         let pool = self.sharing().map(|sharing| &sharing.observer_pool);
         Server { fence: None, admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)), ..self.clone() }

@@ -94,8 +94,8 @@ async fn clean_up(run: &Run<'_>) {
             "removed the import's publication from the source, and restored the tables' replica identities",
         ),
         Err(error) => run.caller.notice(&format!(
-            "warning: the source may still have the publication {} and its replica identities: {error}\n  fix: while the \
-             source is open, {CLEAN_UP}",
+            "warning: the source may still have the publication {}, and the replica identities that the import set \
+             on its tables: {error}\n  fix: while the source is open, {CLEAN_UP}",
             run.foreign.source.name()
         )),
     }

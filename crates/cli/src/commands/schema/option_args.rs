@@ -11,22 +11,22 @@ use crate::commands::tenant::create::label;
 
 #[derive(Debug, Args)]
 pub(super) struct OptionArgs {
-    /// A role name in the files, and the tenant's role that it stands for: application, reader, owner or none. The channel keeps it
+    /// A role name in the files, and the tenant's role that it stands for: application, reader, owner or none. Also applies to later pushes
     #[arg(long, value_delimiter = ',', value_parser = role, value_name = "NAME=ROLE")]
     role: Vec<(String, String)>,
-    /// What the application may do: everything that no file revokes, or only what the files grant. The channel keeps it
+    /// What the application may do: everything that no file revokes, or only what the files grant. Also applies to later pushes
     #[arg(long, value_parser = GRANTS)]
     grants: Option<String>,
-    /// For tables with row-level security and no policy: allow the application all rows, deny it all, or refuse them. The channel keeps it
+    /// For tables with row-level security and no policy: show the application all rows (allow) or no rows (deny), or fail the migration (refuse). Also applies to later pushes
     #[arg(long, value_parser = ["allow", "deny", "refuse"], value_name = "CHOICE")]
     tables_without_policies: Option<String>,
-    /// SQL to run once in each new database, before the first version. The channel keeps it
+    /// SQL to run once in each new database, before the first version. Also applies to later pushes
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) bootstrap: Option<PathBuf>,
     /// Remove the channel's bootstrap script
     #[arg(long, conflicts_with = "bootstrap")]
     remove_bootstrap: bool,
-    /// When new tenants get a pushed version: at once, or after its rollout has finished. The channel keeps it
+    /// When new tenants get a pushed version: at once, or after its rollout has finished. Also applies to later pushes
     #[arg(long, value_parser = ["at-once", "after-rollout"], value_name = "WHEN")]
     new_tenants: Option<String>,
     /// An object that drift checks leave out, such as 'table public.tmp_*'; may be repeated. It replaces the channel's list, and '' empties that
@@ -35,7 +35,7 @@ pub(super) struct OptionArgs {
     /// Tables whose reads and writes are audited, such as patient,clinical.*; needs pgaudit. It replaces the channel's list, and '' empties that
     #[arg(long, value_delimiter = ',', value_name = "TABLE", alias = "audit-table")]
     audit_tables: Vec<String>,
-    /// A PostgreSQL setting of the tenants' databases, such as intervalstyle=iso_8601; NAME= removes one. The channel keeps it
+    /// A PostgreSQL setting of the tenants' databases, such as intervalstyle=iso_8601; NAME= removes one. Also applies to later pushes
     #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
 }

@@ -100,7 +100,7 @@ fn able_to_mask() -> TestCluster {
 }
 
 #[test]
-fn new_rules_need_release_0_3_and_count_as_unmasked_if_they_may_hide_nothing() {
+fn rule_kinds_of_release_0_3_are_gated_and_weak_ones_count_as_unmasked() {
     for (word, value, days, is_new, is_plain) in [
         ("keep", "", 0, false, true),
         ("shift", "", 9, false, false),
@@ -183,7 +183,7 @@ fn a_masking_key_is_rewrapped_while_it_is_needed_and_then_removed() {
 }
 
 #[test]
-fn rules_leave_the_state_when_their_operation_ends_once_every_node_supports_that() {
+fn upgraded_cluster_removes_the_rules_of_a_finished_operation() {
     for (version, is_kept) in [(version::RELEASE_0_2, true), (version::RELEASE_0_3, false)] {
         let mut world = able_to_mask();
         world.state.cluster.version = version;

@@ -25,7 +25,7 @@ fn to_await(world: &TestCluster, role: Role) -> Vec<Name> {
 }
 
 #[test]
-fn a_group_of_one_waits_for_the_standby_that_its_member_names() {
+fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
     let mut world = TestCluster::with_regions(&["vn"]);
     assert_eq!(to_await(&world, Role::Stopped), [], "the registry was never restored");
     let (from, to) = (Revision(1), Revision(1));

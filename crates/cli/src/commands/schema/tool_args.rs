@@ -10,13 +10,13 @@ use crate::failure::Failure;
 
 #[derive(Debug, Args)]
 pub(super) struct ToolArgs {
-    /// The schemas in which migrations and applications look for names; missing ones are created. The channel keeps it
+    /// The schemas in which migrations and applications look for names; missing ones are created. Also applies to later pushes
     #[arg(long, value_delimiter = ',', value_name = "SCHEMAS")]
     search_path: Vec<String>,
-    /// The tool's default schema: it comes first in the search_path, and holds the history table. The channel keeps it
+    /// The tool's default schema: it comes first in the search_path, and holds the history table. Also applies to later pushes
     #[arg(long, value_name = "SCHEMA")]
     default_schema: Option<String>,
-    /// The tool's history table, if it is not the default one. The channel keeps it
+    /// The tool's history table, if it is not the default one. Also applies to later pushes
     #[arg(long, value_name = "[SCHEMA.]NAME")]
     history_table: Option<String>,
     /// A further folder of the same tool, with a schema and a history table of its own, which runs before DIR; may be repeated

@@ -6,3 +6,4 @@
 pub mod dump;
 pub mod follow;
 pub mod pg_dump;
+pub mod pgpass;

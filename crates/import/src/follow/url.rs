@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use reeve_database::libpq::conninfo::{self, ConnInfo};
-use reeve_database::libpq::pgpass::PasswordFile;
+use crate::pgpass::PasswordFile;
+use reeve_database::conninfo::{self, ConnInfo};
 use reeve_database::online::source::APPLICATION_NAME;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 

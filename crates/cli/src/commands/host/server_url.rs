@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use reeve_database::libpq::conninfo::{self, ConnInfo};
+use reeve_database::conninfo::{self, ConnInfo};
 
 use super::invite::host;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reeve_database::libpq::conninfo::{self, ConnInfo};
+use reeve_database::conninfo::{self, ConnInfo};
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;

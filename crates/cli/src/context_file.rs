@@ -42,7 +42,7 @@ pub struct Context {
 }
 
 impl Contexts {
-    /// Reads the file; a missing one has no contexts.
+    /// Reads the file. A missing file is treated as empty.
     pub fn load(path: &Path) -> Result<Contexts> {
         let text = match fs::read_to_string(path) {
             Ok(text) => text,
@@ -84,7 +84,7 @@ impl Context {
     }
 }
 
-/// Adds a context, or replaces the one of that name, and makes it the current one.
+/// Saves a context and makes it the current context. An existing context of the same name is replaced.
 pub fn write(name: &str, nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<()> {
     add(&path()?, name, Context::new(nodes, ca, cert, key)?)
 }
@@ -97,7 +97,7 @@ fn add(path: &Path, name: &str, context: Context) -> Result<()> {
 }
 
 /// Removes the context `name`, whose cluster is gone. `before` is the file's content from before that context was
-/// written. If it had a context of the same name, that one is restored.
+/// written. If `before` has an older context of the same name, the older context is restored.
 pub fn forget(name: &str, before: Contexts) -> Result<()> {
     forget_in(&path()?, name, before)
 }

@@ -45,9 +45,9 @@ pub struct Failure {
     pub what: String,
     pub why: String,
     pub fix: String,
-    /// The stable reason, when the registry gave one.
+    /// The machine-readable reason code, if the registry sent one.
     pub reason: Option<ErrorReason>,
-    /// The field of the request that was refused, or the flag that filled it.
+    /// The request field that the registry refused, or the flag that set this field.
     pub field: Option<Box<str>>,
     /// How long the registry asks the caller to wait before a retry.
     pub pause: Option<Duration>,
@@ -204,8 +204,8 @@ fn happened(message: &str, reason: Option<ErrorReason>) -> &str {
     what.unwrap_or(message)
 }
 
-/// Whether the status has the code `Unknown` and came from the registry. A transport error can have that code too, but
-/// it has a source or an empty message.
+/// Whether the status has the code `Unknown` and came from the registry. A transport error can have that code too. It
+/// is recognised by having a source error or an empty message.
 fn is_spoken_by_registry(status: &Status) -> bool {
     status.code() == Code::Unknown
         && std::error::Error::source(status).is_none()
@@ -244,7 +244,7 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::AlreadyExists => "choose another name",
         R::RegionUnknown => "`reeve group ls` shows the regions that have groups",
         R::NoCapacity => {
-            "`reeve group ls` shows each group's state and capacity; `reeve cluster join-token --role agent` adds one"
+            "`reeve group ls` shows each group's state and capacity; to add a group, use `reeve cluster join-token --role agent`"
         }
         R::GroupNotFound => "`reeve group ls` shows all groups",
         R::NotOffered => {
@@ -256,8 +256,8 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::AlertNotFound => "`reeve alert ls --all` lists open and recently resolved alerts",
         R::SchemaNotFound => "`reeve schema ls` shows the channels",
         R::StreamNotFound => "`reeve cdc ls` lists them",
-        R::MaintenanceNotFound => "`reeve maintain ls` lists them",
-        R::RolloutNotFound => "`reeve rollout ls` lists them",
+        R::MaintenanceNotFound => "`reeve maintain ls` lists the maintenance runs",
+        R::RolloutNotFound => "`reeve rollout ls` lists the rollouts",
         R::StoreNotFound => "`reeve backup store ls` shows the stores, and `reeve backup store add` adds one",
         R::BackupNotFound => {
             "choose a backup that `reeve backup ls TENANT` shows, or run `reeve backup create TENANT`"
@@ -265,14 +265,16 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::AgentTooOld => "install the current reeve-agent on that host, and restart it",
         R::OperationNotFound => "`reeve op ls` shows the operations",
         R::OperationInProgress => {
-            "wait for it with `reeve op wait`, queue after it with --queue, or cancel it with `reeve op cancel`"
+            "wait for the operation with `reeve op wait`, queue after it with --queue, or cancel it with `reeve op cancel`"
         }
-        R::QueueFull => "try again when some have finished; `reeve op ls --state queued` lists them",
+        R::QueueFull => {
+            "try again when some operations have finished; `reeve op ls --state queued` lists them"
+        }
         R::OperationEnded => "it has already finished; `reeve op get` shows the result",
         R::EtagMismatch => "it was changed in the meantime: review it and try again",
         R::WrongState | R::Fenced => "check its current state before you try again",
         R::NotIsolated => {
-            "`reeve isolation report` shows the finding; fix it, and try again once it is closed"
+            "`reeve isolation report` shows the finding; fix the problem, and try again once the finding is closed"
         }
         R::TokenInvalid | R::TokenExpired | R::TokenUsed => "ask an admin for a new join token",
         R::Unauthenticated => "enroll with `reeve cluster enroll`, or choose another context",
@@ -290,20 +292,20 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::SignInRequired => "run `reeve login`",
         R::SignInFailed => "run `reeve login` again, or ask an admin",
         R::AgentUnavailable => {
-            "`reeve tenant activity` shows whether the session is still there, once its agent answers"
+            "once the agent responds again, check with `reeve tenant activity` whether the session is still there"
         }
         R::SsoUnavailable => "try again later, or use an enrolled certificate",
         R::SessionNotFound => "`reeve session ls` shows the open sessions",
         R::QuorumAtRisk => "run `reeve cluster check`; restore the other nodes, or add a node first",
         R::RateLimited | R::TooManyRequestsRemembered => "try again shortly",
-        R::ClusterVersionTooLow => "upgrade all nodes; `reeve cluster status` shows what they run",
+        R::ClusterVersionTooLow => "upgrade all nodes; `reeve cluster status` shows their versions",
         R::ProgramVersionUnfit => "install the version that the other nodes run",
         R::DiskFull => "free space on those nodes; `reeve cluster status` shows them",
         R::NoLeader => "check `reeve cluster status`, then try again with the same --request-id",
         R::NotCaughtUp | R::NodeStopping | R::Sealed | R::ArchiveIncomplete => {
             "use another node with --nodes, or try again later"
         }
-        R::Internal => "the node's log has the cause; report it",
+        R::Internal => "the node's log has the cause; please report this error",
         R::Unspecified => "",
     }
 }
@@ -314,7 +316,7 @@ mod tests {
     use reeve_proto::error;
 
     #[test]
-    fn a_script_can_decide_by_the_exit_code() {
+    fn error_reasons_map_to_exit_codes_and_have_a_suggested_fix() {
         let expected = [
             (ErrorReason::Internal, 1),
             (ErrorReason::BadField, 2),

@@ -1,5 +1,5 @@
-//! Reads small text files, and writes secrets atomically and owner-only. Refuses to overwrite files that Reeve did not
-//! write.
+//! Reads small text files, and atomically writes secret files that only their owner can read. Also has a check that
+//! keeps a command from overwriting a file that Reeve did not write.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -10,10 +10,11 @@ use reeve_storage::files::AtomicWrite;
 
 use crate::failure::Failure;
 
-/// How much of an existing file is read to recognise it.
+/// The most bytes that are read from a file, to get its text or to check what kind of file it is.
 const RECOGNISED_BYTES_MAX: u64 = 64 << 20;
 
-/// Reads a non-empty text file, without a BOM or surrounding space. Accepts UTF-16, which PowerShell's `>` writes.
+/// Reads a non-empty text file, and strips any BOM and surrounding whitespace. Also accepts UTF-16, because
+/// PowerShell's `>` writes that encoding.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let unusable = |why: &str| Failure::error(format!("{} cannot be read", path.display()), why);
     let mut bytes = Vec::new();
@@ -26,7 +27,8 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Fails if the file at `path` is not of the expected `kind`, which `is_ours` decides from its content.
+/// Fails if the file at `path` is not of the expected `kind`. `is_ours` gets the file's content and returns whether
+/// the file is of that kind.
 ///
 /// Accepts a missing or empty file, a pipe and a device, because they have no content to lose.
 pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -> bool) -> io::Result<()> {
@@ -44,13 +46,13 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
     Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
 }
 
-/// The path to replace, with symbolic links resolved. Refuses anything but a regular file. Otherwise a command run as
-/// root could replace a device such as /dev/null.
+/// Returns the path to replace, with symbolic links resolved. Fails if the path exists and is not a regular file.
+/// Without this check, a command that runs as root could replace a device such as /dev/null.
 pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
         Ok(_) => Err(io::Error::other("it exists and is not a regular file; name another one")),
-        // The later write reports the same error, if it matters.
+        // The file may simply not exist yet. If there is a real problem, the write will report it.
         Err(_) => Ok(path.to_owned()),
     }
 }

@@ -9,7 +9,8 @@ use clap::{Arg, Command};
 const COLUMN_WIDTH: usize = 49;
 const NAME_WIDTH: usize = 18;
 
-/// Each task with its commands, and a summary that fits the column. A command's own help has its full description.
+/// Each task with its commands. Each command has a summary here that is short enough for the column. The full
+/// description is in the command's own help.
 const TASKS: &[(&str, &[(&str, &str)])] = &[
     (
         "Find and fix problems",
@@ -103,7 +104,8 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-/// Replaces the help page of `root`. Man pages, completion and the reference still read its commands and options.
+/// Replaces the help page of `root` with the grouped page. Man pages, shell completion and the command reference are
+/// not affected, because they are generated from the commands and options of `root`.
 pub fn grouped(root: Command) -> Command {
     let page = page(&root);
     root.override_help(page)
@@ -129,7 +131,7 @@ fn page(root: &Command) -> StyledStr {
     let options: Vec<&str> = root.get_arguments().filter_map(Arg::get_long).collect();
     let _ = writeln!(
         page,
-        "\n{heading}Options{heading:#} (`reeve help COMMAND` explains them, and the command):"
+        "\n{heading}Options{heading:#} (`reeve help COMMAND` explains a command and these options):"
     );
     for some in options.chunks(7) {
         let _ = writeln!(page, "  --{}", some.join("  --"));

@@ -9,7 +9,8 @@
 //!                      ├─► wait       follows an operation until it ends
 //!                      └─► output     tables, JSON, YAML and shell variables
 //! ```
-//! Shared modules import no command. `verbs` has one row for each verb, with its formats and aliases.
+//! In `reeve tenant ls`, `tenant` is the noun and `ls` is the verb. The table in `verbs` has one row for each verb,
+//! with its formats and aliases. The shared modules import nothing from `commands`.
 //!
 //! Results go to standard output; messages, progress and errors to standard error.
 

@@ -6,7 +6,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long a finished command waits for blocking work. A DNS lookup of a node that is gone can outlast `--timeout`.
+/// How long the program waits for blocking tasks after the command has finished. Without this limit, the DNS lookup of
+/// a node that is gone could keep the program running for longer than `--timeout`.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub fn main() -> std::io::Result<ExitCode> {
@@ -25,6 +26,6 @@ fn start_logs() {
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("error"));
     let logs =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
-    // It fails only when logging has been started before.
+    // This fails only if logging has already been started.
     let _ = logs.try_init();
 }

@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "# Commands
 Every command and option of `reeve`, generated from its help texts. [The command line](cli.md) explains contexts, output formats and exit codes.
 ";
 
-/// Text for Markdown, on one line. Code spans stay; elsewhere `<` and `*` are escaped.
+/// Converts a help text to one line of Markdown. Escapes `<` and `*`, except inside code spans.
 fn markdown(text: &str) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let escape = |(index, part): (usize, &str)| match index % 2 {

@@ -1,4 +1,4 @@
-//! Connects to the agent that receives the dump of an import, or sends the dump of an export.
+//! Connects to an agent to transfer a dump. The CLI sends the dump for an import, and receives it for an export.
 //!
 //! The framing is described at `Transfer` in `backup_step.proto`.
 
@@ -23,7 +23,7 @@ pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for each of the agent's addresses. The agent waits for a connection for one minute in total.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the agent's reason for ending a transfer.
+/// After the connection to the agent ends, how long to wait for the operation to report the cause.
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ pub(crate) type Connection = TlsStream<TcpStream>;
 
 /// Why a transfer stopped.
 pub(crate) enum Stopped {
-    /// The connection ended. The operation probably says why.
+    /// The connection to the agent ended. The operation's result probably has the cause.
     Agent(io::Error),
     Here(Failure),
 }
@@ -75,7 +75,8 @@ pub(crate) async fn cancel(session: &Session, operation: &str, reason: &str) -> 
         reason: reason.to_owned(),
         validate_only: false,
     };
-    // Ignore errors: the operation may have ended already, and if the registry is unreachable, the agent times out.
+    // Ignore errors. Either the operation has already ended, or the registry is unreachable. In the second case, the
+    // agent ends the transfer when its own timeout expires.
     let _ = session.api()?.operations().cancel_operation(session.ask(request)).await;
     Ok(())
 }
@@ -127,7 +128,7 @@ pub(crate) async fn dial(
     Err(Failure::new(Exit::Error, "cannot connect to the agent", errors.join("; ")).fix(fix))
 }
 
-/// Waits until the agent listens.
+/// Waits until the agent listens for the transfer, and returns its addresses.
 async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Failure> {
     let mut is_queued = false;
     loop {
@@ -138,7 +139,7 @@ async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Fai
             wait::verdict(&operation, ExpectedOutcome::Done)?;
             let failure =
                 Failure::new(Exit::Conflict, "nothing was transferred", format!("{id} has finished already"));
-            return Err(failure.fix("omit --request-id to start another one"));
+            return Err(failure.fix("omit --request-id to start another operation"));
         }
         if operation.state() == v1::operation::State::Queued && !std::mem::replace(&mut is_queued, true) {
             session.say(&format!("{id} waits for {}", operation.waits_for));

@@ -27,11 +27,11 @@ enum Effect {
     Changes,
     /// Like `Changes`, but it removes something, can lose data or interrupts service.
     Destroys,
-    /// Like `Destroys`, but on this machine and without a registry.
+    /// Like `Destroys`, but it acts on this machine and does not call the registry.
     DestroysLocally,
     /// Changes only files on this machine.
     WritesFiles,
-    /// Fetches passwords, and the registry records the caller as their holder.
+    /// Fetches passwords. The registry records that the caller holds them.
     FetchesPasswords,
     /// Starts or ends the caller's own access.
     ChangesOwnAccess,
@@ -306,13 +306,15 @@ impl Verb {
         Verb { aliases, ..self }
     }
 
-    /// Allows `--columns`. Verbs that support `-o name` allow it anyway. Use this only for verbs that change nothing,
-    /// because an unknown column is detected only after the verb has run.
+    /// Allows `--columns`. A verb that supports `-o name` accepts `--columns` without this call. Use this only for
+    /// verbs that change nothing. An unknown column is detected after the verb has run, so the command would fail
+    /// after making its change.
     const fn columns(self) -> Verb {
         Verb { has_columns: true, ..self }
     }
 
-    /// For a verb that destroys or reads data, and whose request has no field for a reason.
+    /// Gives the verb a `--reason` flag. Use this for a verb that destroys or reads data, if its request has no field
+    /// for a reason.
     const fn reason(self) -> Verb {
         Verb { needs_reason: true, ..self }
     }
@@ -350,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn dry_run_and_confirm_match_the_effect() {
+    fn a_verb_has_the_dry_run_and_confirm_flags_only_if_its_effect_calls_for_them() {
         walk(&command(), "", &mut |path, verb| {
             let Some(row) = find(path.trim_start()) else {
                 return;
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn show_and_get_are_aliases_of_status_if_a_noun_has_no_show() {
+    fn show_and_get_are_aliases_of_status_if_a_noun_has_neither_verb() {
         let root = command();
         let meaning =
             |noun: &str, word: &str| Some(root.find_subcommand(noun)?.find_subcommand(word)?.get_name());

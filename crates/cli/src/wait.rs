@@ -46,7 +46,7 @@ pub struct WaitArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedOutcome {
     Done,
-    /// The operation was cancelled, so success means undone.
+    /// The command cancelled the operation, so it succeeds if the operation ends up undone.
     Undone,
 }
 
@@ -73,7 +73,7 @@ pub async fn answer(
     verdict(&ended, goal)
 }
 
-/// The operation of a response that must have one.
+/// Unwraps the operation in a response. Fails if the registry returned no operation.
 pub fn started(operation: Option<v1::Operation>) -> Result<v1::Operation, Failure> {
     operation.ok_or_else(|| {
         Failure::error("the registry returned no operation", "its answer is incomplete")
@@ -172,7 +172,8 @@ async fn stream(
         let of_move = operation.move_status.as_ref().and_then(|status| status.progress.as_ref());
         let has_advanced = progress.meter.advance(operation.progress.as_ref())
             | progress.meter.advance_move(of_move.map(progress_line));
-        // A copy that is kept current is not stalled, however long it waits for the switch.
+        // A move whose copy is up to date may wait a long time for the switch. Count that as progress, so that the
+        // default timeout does not expire.
         if has_advanced || is_ready(&operation) {
             advanced.notify_one();
         }
@@ -199,7 +200,7 @@ pub fn has_ended(operation: &v1::Operation) -> bool {
     matches!(operation.state(), State::Done | State::Undone | State::Stuck)
 }
 
-/// Whether a move's copy is current, and waits for the switch.
+/// Whether the operation is a move whose copy is up to date and ready for the switch.
 fn is_ready(operation: &v1::Operation) -> bool {
     let progress = operation.move_status.as_ref().and_then(|status| status.progress.as_ref());
     progress.is_some_and(|progress| progress.phase() == v1::MovePhase::Ready)
@@ -229,11 +230,12 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
     }
 }
 
-/// What has been printed so far, so that each change of a step is printed once.
+/// Remembers which changes have been printed, so that each change of a step is printed only once.
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
-    /// What the operation waits for in the queue, or the clients that a password rotation waits for.
+    /// The last reason for waiting that was reported: why the operation is queued, or which clients a password
+    /// rotation is waiting for.
     waits_for: String,
     /// Whether to print the operation as JSON after each change.
     tells_all: bool,
@@ -241,7 +243,7 @@ struct Progress {
     stops_when_ready: bool,
     has_no_limit: bool,
     has_reported_plan: bool,
-    /// A move's phase, and what its switch waits for.
+    /// A move's last known phase, and the reason why its switch was waiting.
     phase: Option<(v1::MovePhase, String)>,
     meter: Meter,
 }
@@ -278,12 +280,13 @@ impl Progress {
                 text,
             }));
         }
-        // Print a failed step first, since it is the reason for the steps that are undone.
+        // Print a failed step first, because its failure explains why other steps are undone.
         changes.sort_by_key(|change| change.mark != FAILED);
         changes
     }
 
-    /// A line saying whether the move is online. It is returned once, when the plan is known.
+    /// Returns a line that states whether the move is online. The line is returned only once, when the plan is first
+    /// known.
     fn new_plan(&mut self, status: &v1::MoveStatus) -> Option<String> {
         if status.plan.is_none() || std::mem::replace(&mut self.has_reported_plan, true) {
             return None;
@@ -299,7 +302,8 @@ impl Progress {
         Some(text)
     }
 
-    /// A line for a new phase within the step `follow_changes`. Other phases have steps of their own.
+    /// Returns a line when a move enters a new phase within the step `follow_changes`, or waits for a new reason. The
+    /// other phases need no line here, because each is printed as a separate step.
     fn new_phase(&mut self, status: &v1::MoveStatus) -> Option<String> {
         use v1::MovePhase::{CatchingUp, Comparing, Ready, Switching};
         let progress = status.progress.as_ref()?;
@@ -339,7 +343,8 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
-    // `change_schema` runs once for each version, so further attempts without an error are not retries.
+    // `change_schema` uses one attempt for each version that it applies. So a later attempt without an error is not a
+    // retry, and its number is not shown.
     let repeats = step.name == "change_schema" && step.error.is_empty();
     if step.attempt > 1 && !repeats {
         description.push_str(&format!(", attempt {}", step.attempt));
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_reports_the_clients_it_waits_for_once() {
+    fn the_clients_that_a_rotation_waits_for_are_printed_once() {
         let mut draining = operation(State::Running, &[(step::State::Open, 1)]);
         draining.steps[0].name = "drain_clients".into();
         draining.waits_for = "svc/ehr".into();
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn proofs_line_up_however_long_their_steps_took() {
+    fn a_steps_proof_starts_in_the_same_column_for_any_duration() {
         let column = |ms| {
             let step = v1::Step {
                 state: step::State::Done.into(),

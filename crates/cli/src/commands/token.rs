@@ -31,19 +31,19 @@ enum Verb {
 /// Create a bearer token for the REST API, and print it once
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve token create --role operator --name portal\n  reeve token create --role auditor --name report --tenant cho-ray --ttl 7d\n\nSend it in the header `Authorization: Bearer TOKEN`.\nTo enroll a person, a service or a host with a certificate, use `reeve cluster join-token`."
+    after_help = "Examples:\n  reeve token create --role operator --name portal\n  reeve token create --role auditor --name report --tenant cho-ray --ttl 7d\n\nSend the token in the header `Authorization: Bearer TOKEN`.\nTo enroll a person, a service or a host with a certificate, use `reeve cluster join-token`."
 )]
 struct Create {
     /// What the token may do
     #[arg(long, value_enum)]
     role: Role,
-    /// Its name in lists and in the audit log
+    /// The token's name, as shown in lists and in the audit log
     #[arg(long)]
     name: String,
-    /// The tenants that it is limited to; all by default
+    /// Limit the token to these tenants; by default it covers all tenants
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
-    /// How long it is valid; at most 365d
+    /// How long the token is valid; at most 365d
     #[arg(long, value_parser = duration, default_value = "90d", value_name = "TIME")]
     ttl: Duration,
     #[command(flatten)]
@@ -100,7 +100,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         let would = format!("token {} would be created, valid until {until}", details.name);
         return dry_run::tell(session, would, details);
     }
-    session.say(&format!("valid until {until}; it is not shown again"));
+    session.say(&format!("valid until {until}; the token is not shown again"));
     session.print(&NewToken { token: created.token, details })
 }
 
@@ -133,7 +133,7 @@ struct Token {
     name: String,
     principal_id: String,
     role: String,
-    /// Empty means all.
+    /// Empty means all tenants.
     tenant_ids: Vec<String>,
     state: String,
     creator: String,

@@ -207,7 +207,7 @@ vn-1    primary  ready  [::1]:5432  15.18     1500 ms  0 B";
 }
 
 #[test]
-fn a_resolution_puts_the_reasoning_first() {
+fn a_resolution_prints_its_explanation_first() {
     let found = v1::Resolution {
         tenant_id: "t_0123456789ab".into(),
         slug: "cho-ray".into(),

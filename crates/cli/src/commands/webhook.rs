@@ -29,7 +29,9 @@ enum Verb {
     /// List webhooks and the state of their deliveries
     #[command(after_help = "Examples:\n  reeve webhook ls\n  reeve webhook ls -o wide")]
     Ls,
-    /// Change a webhook's URL, event types or credentials, or rotate its secret; it keeps its position
+    /// Change a webhook's URL, event types or credentials, or rotate its secret
+    ///
+    /// The webhook keeps its position in the stream of events.
     #[command(
         after_help = "Examples:\n  reeve webhook set billing --url https://billing.example.com/v2/reeve\n  reeve webhook set billing --client-cert reeve.crt --client-key reeve.key\n  reeve webhook set billing --rotate-secret --overlap 2h"
     )]
@@ -80,16 +82,18 @@ struct Set {
     all_events: bool,
     #[command(flatten)]
     credentials: CredentialArgs,
-    /// Remove the stored CA, client certificate and token, except those that are given again
+    /// Remove the stored CA, client certificate and token
+    ///
+    /// Credentials that you pass in the same command are still stored.
     #[arg(long)]
     no_credentials: bool,
     /// Make a new signing secret, and print it once
     #[arg(long)]
     rotate_secret: bool,
-    /// How long the former secret also signs each request, up to 30d [default: 24h]
+    /// How long requests are also signed with the old secret, up to 30d [default: 24h]
     #[arg(long, value_name = "DURATION", requires = "rotate_secret", value_parser = overlap)]
     overlap: Option<Duration>,
-    /// Become its creator: it then gets the events that you may see
+    /// Become the webhook's creator, so that it gets the events that you may see
     #[arg(long)]
     take_over: bool,
 }
@@ -113,7 +117,7 @@ struct Named {
 struct Replay {
     #[command(flatten)]
     webhook: Named,
-    /// The time of the first event: a date and time with its zone, or a length such as '2h ago'
+    /// Replay from this time: a date and time with its zone, or, for example, '2h ago'
     #[arg(long, value_name = "TIME")]
     since: TimeArg,
 }
@@ -185,7 +189,7 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    // The page size exceeds the maximum number of webhooks.
+    // One page is enough, because the page size exceeds the maximum number of webhooks.
     let request = session.ask(v1::ListWebhooksRequest { page_size: 1000, page_token: String::new() });
     let page = session.api()?.webhooks().list_webhooks(request).await?.into_inner();
     session.print(&Webhooks {
@@ -287,7 +291,7 @@ impl Show for Outcome {
 struct Webhook {
     name: String,
     origin: String,
-    /// Empty means all.
+    /// Empty means all event types.
     event_types: Vec<String>,
     state: &'static str,
     delivered: u64,
@@ -325,7 +329,7 @@ impl From<v1::Webhook> for Webhook {
     }
 }
 
-/// The result of `set`, unless it generates a secret.
+/// The output of `webhook set`. With `--rotate-secret`, the command prints `NewWebhook` instead.
 impl Show for Webhook {
     fn page(&self) -> Page {
         Page::from(format!("webhook {} was changed, and posts to {}", self.name, self.origin).as_str())

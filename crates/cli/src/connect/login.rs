@@ -36,7 +36,8 @@ pub fn sql_context(context: &str) -> String {
 pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
     let sql = sql_session(session);
     let login = fetch_as(session, sql.as_ref(), target).await?;
-    // Renew both identities now, because psql will replace this process. Skip an identity that has already expired.
+    // Certificates are normally renewed after a command, but psql will replace this process. So renew both identities
+    // now, except for one that has already expired.
     for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
         used.renew().await.unwrap_or_else(|warning| session.say(&warning));
     }
@@ -53,7 +54,8 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
         };
     };
     read(sql, target).await.map_err(|failure| match failure.exit {
-        // The `-sql` context was chosen automatically, so name it: its rights or scope may be the cause.
+        // The rights or scope of the `-sql` context may be the cause. Name that context in the error, because the
+        // user did not choose it.
         Exit::Auth | Exit::NotFound => {
             let name = sql.flags().context.as_deref().unwrap_or_default();
             failure.doing(format!("context {name} cannot connect to {}", target.tenant))
@@ -62,7 +64,8 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
     })
 }
 
-/// The session of the `-sql` context, unless flags name an identity or that context belongs to another cluster.
+/// Returns a session for the `-sql` context, if that context exists. Returns `None` if flags name an identity, or if
+/// the `-sql` context belongs to another cluster.
 fn sql_session(session: &Session) -> Option<Session> {
     let flags = session.flags();
     if flags.cert.is_some() || flags.key.is_some() || flags.ca.is_some() {
@@ -71,7 +74,8 @@ fn sql_session(session: &Session) -> Option<Session> {
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
     let sql = Contexts::load(&context_file::path().ok()?).ok()?.contexts.remove(&name)?;
-    // One shared root proves that the cluster is the same. During a CA rotation, one context may have only one root.
+    // The two contexts belong to the same cluster if they share a root certificate. Their CA files need not be equal,
+    // because during a CA rotation one file may hold both roots and the other file only one.
     let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
     let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
     if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {
@@ -126,8 +130,8 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
     response.into_inner().resolution.ok_or_else(|| not_found(target))
 }
 
-/// Resolves a tenant id through a watch's initial listing, because `Resolve` takes no ids and a service may not call
-/// `GetTenant`.
+/// Resolves a tenant id by searching the initial listing of a watch. There is no direct call for this: `Resolve` takes
+/// no ids, and a service is not allowed to call `GetTenant`.
 async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
     let request = v1::WatchRequest { network: target.network.clone(), ..Default::default() };
     let response = session.api()?.resolver().watch(session.ask(request)).await?;
@@ -147,8 +151,9 @@ fn not_found(target: &Target) -> Failure {
         .fix("`reeve tenant ls` lists the tenants that you may see")
 }
 
-/// Reads the password, and at once tells the registry that it is no longer in use. Otherwise the next rotation would
-/// wait for this process, which will have exited or have been replaced by psql.
+/// Reads the password, and at once reports to the registry that this process no longer uses it. A rotation waits for
+/// every client that holds the old password. By the next rotation this process will have exited or been replaced by
+/// psql, so it could not send the report then.
 async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
     let mut resolver = session.api()?.resolver();
     let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());
@@ -191,7 +196,8 @@ pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     })
 }
 
-/// Adds to the error the commands that create an identity that may read the password.
+/// Rewrites a permission error to explain that only a service identity may read the password. The fix lists the
+/// commands that create such an identity.
 async fn needs_service_identity(session: &Session, target: &Target, refusal: Failure) -> Failure {
     let person = principal_name(session).await.unwrap_or_else(|| "my".to_owned());
     let slug = match resolve_claim(session, target).await {

@@ -1,4 +1,4 @@
-//! Gets what a command needs to connect to a tenant's database: the application's login, or a personal one.
+//! Gets the login with which a command connects to a tenant's database: the application's login or a personal login.
 
 pub(crate) mod login;
 pub(crate) mod personal;

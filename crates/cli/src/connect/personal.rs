@@ -21,16 +21,18 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 #[group(skip)]
 #[command(group(ArgGroup::new("access").args(["read_only", "read_write"]).requires("reason")))]
 pub(crate) struct PersonalArgs {
-    /// Use a login of your own that can only read; an operator or auditor asks an admin with this
+    /// Use a login of your own that can only read
+    ///
+    /// If you are an operator or an auditor, the first attempt asks for an admin's approval.
     #[arg(long)]
     read_only: bool,
-    /// Use a login of your own that can do what the application can
+    /// Use a login of your own that has the same rights as the application
     #[arg(long)]
     read_write: bool,
     /// Why you need that login, for the audit log
     #[arg(long, requires = "access", value_name = "TEXT")]
     reason: Option<String>,
-    /// When that login and its sessions end [default: 1h]
+    /// How long that login and its sessions last [default: 1h]
     #[arg(long = "for", requires = "access", value_parser = crate::session::duration, value_name = "DURATION")]
     duration: Option<Duration>,
 }
@@ -42,7 +44,7 @@ pub(crate) struct Personal {
 }
 
 impl PersonalArgs {
-    /// `None` if the flags ask for the application's login.
+    /// Creates the personal login. Returns `None` if the flags ask for the application's login instead.
     pub(crate) async fn create(
         self,
         session: &Session,
@@ -120,7 +122,7 @@ impl Personal {
         Ok(Personal { record, login })
     }
 
-    /// Ends the login before it expires. It may have ended already.
+    /// Ends the login before it expires. A login that has already ended causes no warning.
     pub(crate) async fn release(&self, session: &Session) {
         let id = &self.record.id;
         match release(session, id).await {

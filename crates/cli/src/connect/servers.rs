@@ -1,15 +1,16 @@
-//! The servers that a driver should try to find a tenant's primary.
+//! Lists the servers that a driver should try when it looks for a tenant's primary.
 
 use reeve_client::v1;
 
-/// Seconds after which a driver gives up on one server and tries the next. Without it, a lost host costs minutes.
+/// Seconds after which a driver gives up on one server and tries the next. Without this timeout, a driver waits
+/// minutes for an unreachable host.
 pub const CONNECT_TIMEOUT_S: &str = "3";
 
 /// The primary, then the standbys that keep up with it, then every other member of its group.
 ///
-/// The order matters because libpq gives up at the first host that refuses the login. A standby refuses it until the
-/// standby has replayed the creation of the tenant and its password. A standby that keeps up has done so, and is also
-/// the one that a failover promotes.
+/// The order matters because libpq gives up at the first host that refuses the login. A standby refuses the login
+/// until it has replayed the creation of the tenant and its password. A standby that keeps up has already replayed
+/// both, and a failover promotes such a standby.
 pub fn primary_first<'a>(primary: &'a v1::Endpoint, resolution: &'a v1::Resolution) -> Vec<&'a v1::Endpoint> {
     let mut servers: Vec<_> = resolution.members.iter().filter(|member| *member != primary).collect();
     servers.sort_by_key(|member| !resolution.read.contains(member));

@@ -1,4 +1,4 @@
-//! Prints checks one per line, with the problem and its fix under each that did not pass.
+//! Prints checks, one per line. Under a check that did not pass, prints the problems and their fixes.
 
 use std::fmt::Write;
 

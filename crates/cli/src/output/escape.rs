@@ -1,16 +1,16 @@
 //! Escapes the characters that could move a terminal's cursor or reorder its text.
 //!
 //! Names and messages may come from a tenant's database or from another user. `Page` and `Session` escape all text that
-//! they print, so a view calls `printable` only for a value that must also stay on one line.
+//! they print, but they keep line breaks. A view calls `printable` only for a value that must stay on one line.
 
 use std::fmt::Write;
 
-/// `text` on one line: line breaks and tabs are escaped too.
+/// Escapes `text`, including its line breaks and tabs, so that it stays on one line.
 pub fn printable(text: &str) -> String {
     escape_except(text, &[])
 }
 
-/// `text` with its line breaks and tabs kept.
+/// Escapes `text`, but keeps its line breaks and tabs.
 pub fn printable_lines(text: &str) -> String {
     escape_except(&text.replace("\r\n", "\n"), &['\n', '\t'])
 }

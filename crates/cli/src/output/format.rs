@@ -20,7 +20,7 @@ pub enum OutputFormat {
     Env,
 }
 
-/// The usage error if the verb at `path` does not support this format or `--columns`.
+/// Returns a usage error if the verb at `path` does not support this format or `--columns`.
 pub fn refuse(path: &str, format: OutputFormat, columns: &[String]) -> Option<String> {
     let verb = verbs::find(path)?;
     if !verb.formats.contains(&format) {

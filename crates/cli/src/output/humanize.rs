@@ -8,7 +8,7 @@ pub fn plain(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_lowercase()
 }
 
-/// RFC 3339; empty for a time that is not known.
+/// Formats a time as RFC 3339. Returns an empty string if the time is not known.
 pub fn time(time: Option<prost_types::Timestamp>) -> String {
     time.and_then(instant).map(|at| at.to_string()).unwrap_or_default()
 }
@@ -21,7 +21,7 @@ pub fn to_the_second(time: &str) -> String {
     }
 }
 
-/// How long something took; empty unless both ends are known.
+/// Formats the time between `from` and `to`. Returns an empty string if either is missing.
 pub fn took(from: Option<prost_types::Timestamp>, to: Option<prost_types::Timestamp>) -> String {
     let (Some(from), Some(to)) = (from.and_then(instant), to.and_then(instant)) else {
         return String::new();
@@ -49,7 +49,7 @@ pub fn rough(ms: u64) -> String {
     }
 }
 
-/// A size in the largest unit that keeps it above one.
+/// Formats a size in the largest unit in which the number is at least 1.
 pub fn bytes(size: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = size as f64;

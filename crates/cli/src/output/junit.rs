@@ -26,7 +26,7 @@ pub enum Verdict {
     Passed,
     /// The check found a problem.
     Failed(String),
-    /// The check could not be made. This never counts as a pass.
+    /// The check could not be run. This never counts as a pass.
     Unproved(String),
 }
 
@@ -41,7 +41,7 @@ impl Suite {
     }
 }
 
-/// All suites as one document.
+/// Renders all suites as one XML document.
 pub fn document(name: &str, suites: &[Suite]) -> io::Result<Vec<u8>> {
     let mut xml = Writer::new_with_indent(Vec::new(), b' ', 2);
     xml.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;

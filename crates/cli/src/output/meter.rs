@@ -1,4 +1,5 @@
-//! Shows a long step's progress: in one updating line on a terminal, and in occasional lines elsewhere.
+//! Shows the progress of a long step. On a terminal, one line is updated in place. Otherwise a new line is printed
+//! from time to time.
 
 use std::fmt;
 use std::time::{Duration, Instant};

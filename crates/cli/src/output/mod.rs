@@ -21,8 +21,8 @@ pub use escape::{printable, printable_lines, printable_with_colours};
 pub use humanize::{ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 
-/// Converts a result to a JSON value. JSON text, YAML and shell variables are all written from that value, so their
-/// writers are compiled once and not for each result type.
+/// Converts a result to a JSON value. JSON text, YAML and shell variables are all written from that value. The code
+/// for each format is therefore compiled only once, instead of once for each result type.
 pub trait ToJson {
     fn to_json(&self) -> Value;
 }
@@ -58,7 +58,8 @@ pub trait Show: ToJson {
         yaml(&self.to_json())
     }
 
-    /// The identifiers for `-o name`. Only verbs that list things have them, and only those verbs accept `-o name`.
+    /// The identifiers that `-o name` prints. Only lists override this method, because only verbs that print a list
+    /// accept `-o name`.
     fn names(&self) -> Vec<String> {
         Vec::new()
     }

@@ -7,12 +7,12 @@ use serde::Serialize;
 
 use crate::output::{Page, bytes, col, plain, rough, table, wrap};
 
-/// The phase, bytes, lag and time left in one line.
+/// Formats a move's phase, copied bytes, lag and remaining time as one line.
 pub fn progress_line(progress: &v1::MoveProgress) -> String {
     MoveProgress::from(progress).to_string()
 }
 
-/// A pause or a lag, to the millisecond while it is short.
+/// Formats a pause or a lag. A time under one second is shown in milliseconds.
 pub fn short_time(ms: u64) -> String {
     match ms {
         ..1_000 => format!("{ms} ms"),
@@ -90,19 +90,20 @@ impl fmt::Display for MoveProgress {
 /// Whether a move is online, and the pause that it is expected to have.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Plan {
-    /// `None`: not checked.
+    /// Whether the move is online. `None` if that was not checked.
     pub online: Option<bool>,
-    /// Why it cannot be online.
+    /// The reasons why the move cannot be online.
     pub obstacles: Vec<String>,
-    /// The pause of an online move if `online` is true, and otherwise that of an offline move.
+    /// The expected pause. Unless `online` is true, this is the estimate for an offline move.
     pub expected_pause_ms: Option<u64>,
-    /// What an online move copies during its pause.
+    /// How many bytes an online move copies during its pause.
     pub pause_bytes: Option<u64>,
     pub notes: Vec<String>,
-    /// Why the move would fail, online or offline.
+    /// Why the move would fail, regardless of whether it is online or offline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Why the registry would refuse `reeve tenant move` from this caller. A drain has other checks, and may succeed.
+    /// Why the registry would refuse `reeve tenant move` from this caller. `reeve group drain` may still be able to
+    /// move the tenant, because the registry applies different checks to a drain.
     #[serde(skip)]
     pub refused: Option<String>,
 }
@@ -120,7 +121,8 @@ impl From<&v1::MoveStatus> for Plan {
                 ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
-            // An import has no `from_group` and no plan. The CLI has already checked that it can be online.
+            // An import has no `from_group` and no plan, but the CLI has already checked that the import can be
+            // online. A move without a plan has not been inspected yet.
             None if status.online => {
                 Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
             }
@@ -152,7 +154,8 @@ impl Plan {
         }
     }
 
-    /// What the tenant's services will notice. `stopped` is what an offline move refuses, such as "writes".
+    /// Describes the pause that the tenant's services will notice. `stopped` names the requests that are refused
+    /// during an offline move, such as "writes".
     pub fn pause(&self, stopped: &str) -> String {
         let length = self.expected_pause_ms.map_or_else(|| "2 min for each GiB".to_owned(), short_time);
         let offline = format!("an offline move refuses its {stopped} for about {length}");
@@ -237,7 +240,7 @@ impl MoveStatus {
         ]
     }
 
-    /// In a few words, for a table's cell.
+    /// Summarizes the move in a few words, for a table cell.
     pub fn summary(&self) -> String {
         let mode = self.plan.online.map(|_| self.plan.mode().to_owned());
         let progress = self.progress.as_ref().map(ToString::to_string);

@@ -34,13 +34,13 @@ pub struct Operation {
     /// Warnings for the user, for example about tables that a restore brings back empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The progress of its running step.
+    /// The progress of the operation's running step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<StepProgress>,
     /// Set for a move, and for `tenant import --follow`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_status: Option<MoveStatus>,
-    /// How long it took; empty while it has not ended.
+    /// How long the operation took. Empty until it has ended.
     #[serde(skip)]
     pub took: String,
 }
@@ -102,7 +102,7 @@ impl From<v1::Step> for Step {
 }
 
 impl Operation {
-    /// Its progress in steps, for example `3/7`.
+    /// The number of finished steps and the total, for example `3/7`.
     pub fn progress(&self) -> String {
         let done = self.steps.iter().filter(|step| step.state == "done").count();
         format!("{done}/{}", self.steps.len())
@@ -123,7 +123,8 @@ impl Operation {
             true => ("would wait for", self.waits_for.clone()),
             false => ("waits for", self.once_started(&self.waits_for)),
         };
-        // A dry run of a backup or a move creates no backup, so hide that id. Other kinds read an existing backup.
+        // A backup or a move creates a new backup. Its dry run creates nothing, so hide the backup's id. Other kinds
+        // of operation read an existing backup, so their id is always shown.
         let backup = match self.kind.as_str() {
             "backup" | "move" => self.once_started(&self.backup_id),
             _ => self.backup_id.clone(),
@@ -185,7 +186,7 @@ impl Operation {
         )
     }
 
-    /// A table of what each step reports to have checked and changed (its `proof`).
+    /// A table of each step's `proof`: the lines in which the step reports its checks and changes.
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
         let rows: Vec<_> = proved.map(|step| vec![step_label(&step.name), step.proof.join("\n")]).collect();

@@ -307,7 +307,7 @@ impl Table {
         })
     }
 
-    /// Only these columns, in this order.
+    /// Returns a table with only these columns, in this order.
     fn of(&self, names: &[String]) -> Table {
         let at: Vec<usize> = names.iter().filter_map(|name| self.column(name)).collect();
         Table { instead: String::new(), ..self.only(&at) }
@@ -340,8 +340,8 @@ impl Table {
 
     /// Shrinks the table to `max_width` where possible. Returns the index and width of the column to wrap, if any.
     ///
-    /// Optional columns are omitted from the right until the others can fit at their minimum widths. Then the text
-    /// column is wrapped, and finally columns are truncated from the right.
+    /// First, `Cut` and `Spare` columns are omitted, rightmost first, until the remaining columns fit at their minimum
+    /// widths. Then the `Wrap` column is wrapped. Finally, `Cut` columns are truncated, rightmost first.
     fn give_way(&mut self, max_width: usize, no_headers: bool) -> Option<(usize, usize)> {
         let mut broad = self.broad(no_headers);
         while needed(&self.least(&broad)) > max_width {
@@ -540,7 +540,7 @@ t_1             -";
     }
 
     #[test]
-    fn columns_are_chosen_by_name_and_an_unknown_name_lists_the_available_ones() {
+    fn columns_are_chosen_by_name_and_the_error_for_an_unknown_name_lists_all_columns() {
         let of = |names: &[&str], no_headers| {
             two().shown(&PageOptions {
                 columns: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -567,7 +567,7 @@ t_1             -";
     }
 
     #[test]
-    fn an_empty_table_prints_its_placeholder_except_for_scripts() {
+    fn an_empty_table_prints_its_placeholder_unless_headers_are_off() {
         let none = table(["A"], []).or("nothing");
         assert_eq!(none.plain(), "nothing");
         let bare = PageOptions { no_headers: true, ..PageOptions::default() };

@@ -67,7 +67,7 @@ pub struct GlobalArgs {
     pub reason: String,
 }
 
-/// Which nodes to ask.
+/// The registry nodes to connect to.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct NodesArgs {
@@ -127,7 +127,8 @@ impl Session {
         }
     }
 
-    /// Renews the certificate and the roots if the CA has changed, and tells the registry that they are current.
+    /// Renews the certificate and the trusted roots if the CA has changed. Then reports to the registry that both are
+    /// up to date.
     pub async fn follow_ca(&self) -> Result<(), Failure> {
         self.api()?;
         match self.connection.get() {
@@ -141,7 +142,7 @@ impl Session {
         &self.globals
     }
 
-    /// Nodes that were named by flag.
+    /// The nodes that were given with `--nodes`.
     pub fn nodes(&self) -> &[String] {
         &self.nodes
     }
@@ -339,7 +340,7 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         Failure::new(Exit::Auth, "your certificate cannot be used", why).fix(fix)
     };
     let credentials = files.credentials().map_err(|error| unusable(error.to_string()))?;
-    // Check the validity period here, because a node would only close the connection.
+    // Check the validity period here to give a clear error. A node would just close the connection.
     let (now, from, to) = (SystemTime::now(), credentials.not_before(), credentials.not_after());
     match now {
         now if now >= to && matches!(credentials.spiffe().kind(), reeve_pki::Kind::Sso(_)) => {

@@ -9,12 +9,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::Session;
 
-/// After this time a result is printed with the ids alone.
+/// How long to wait for each page of names. A person whose name did not arrive in time is printed as a plain id.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Session {
-    /// Adds the person's name and e-mail address if `text` is a person's id, alone or as in `ID: NOTE`. Does nothing
-    /// with `--no-headers`, because that output is for scripts.
+    /// If `text` is a person's id, or has the form `ID: NOTE`, adds the person's name and e-mail address to the id.
+    /// Does nothing with `--no-headers`, because that output is for scripts.
     pub fn add_name(&self, text: &mut String) {
         let end = text.find(": ").unwrap_or(text.len());
         if profile::is_person(text)
@@ -25,7 +25,8 @@ impl Session {
         }
     }
 
-    /// People's names, fetched when the first person is printed. Printing is synchronous, so this blocks.
+    /// Returns people's names, and fetches them on first use. The fetch blocks the thread, because the code that
+    /// prints is synchronous.
     fn people(&self) -> Option<&People> {
         let connection = self.connection.get()?;
         let runtime = Handle::try_current().ok()?;

@@ -10,7 +10,8 @@ use reeve_pki::ca::CLI_RENEWS_AFTER;
 use crate::failure::Failure;
 use crate::output::time;
 
-/// The timeout of a renewal. It is short, because the command's result is already printed and the next command retries.
+/// The timeout of a renewal. It can be short: the command has already printed its result, and if the renewal times
+/// out, the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The lifetime of people's certificates that were issued before the CLI could renew them. Such a certificate is due
 /// for renewal once it is `OLD_RENEWS_AFTER` old.
@@ -29,7 +30,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
         Ok(Ok(())) => {
             // During a CA rotation, this call tells the registry that the user has a current certificate. If it fails,
-            // the only effect is that `reeve ca status` keeps listing the user as behind.
+            // the only effect is that `reeve ca status` keeps listing the user's certificate as outdated.
             let _ = is_outdated(api, credentials, TIMEOUT).await;
             return Ok(());
         }
@@ -42,7 +43,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     ))
 }
 
-/// Renews until the registry finds the certificate and the roots current.
+/// Renews the certificate and the trusted roots until the registry confirms that both are up to date.
 pub async fn follow_ca(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), Failure> {
     for _ in 0..TRIES {
         if !is_outdated(api, credentials, super::CALL_TIMEOUT).await? {

@@ -1,4 +1,4 @@
-//! PostgreSQL's audit records reach `reeve audit search` and a SIEM, also after crashes and outages.
+//! PostgreSQL's audit records reach `reeve audit search` and a SIEM, even after crashes and outages.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,7 +30,8 @@ async fn drop_table(app: &Channel<'_>, table: &str) -> Result<()> {
     app.sql("hue", &format!("DROP TABLE {table}")).await.map(drop)
 }
 
-/// Waits until a search shows exactly one DROP of this table.
+/// Waits until a search shows exactly one DROP of this table. `is_waiting` is the expected value of the record's
+/// `waiting` field, which is true until the record reaches the store.
 async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
     let search = format!("audit search --tenant hue --action drop --since 1h {table}");
     app.eventually(&search, |found| {
@@ -40,7 +41,8 @@ async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
     .await
 }
 
-/// Waits until the SIEM's JSON records include everything that a search finds now.
+/// Waits until the SIEM has received every record that a search finds now. `received` returns the SIEM's records as
+/// JSON.
 async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<String>>) -> Result<()> {
     let found = app.admin.json("audit search --limit 0", 0)?;
     let events = found["events"].as_array().context("no events")?;
@@ -58,7 +60,7 @@ async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<Str
     .await
 }
 
-/// Simulates the loss of the store's mount, or ends that outage.
+/// Moves the backup store's folder away, as if it were unmounted. If `is_there` is true, moves the folder back.
 fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
     let (usual, aside) = (fleet.backup_dir("vn"), fleet.dir().join("unmounted"));
     let (from, to) = if is_there { (aside, usual) } else { (usual, aside) };
@@ -117,7 +119,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
         Ok((members[0].role() != v1::MemberRole::Primary).then_some(()))
     })
     .await?;
-    // `app.sql` would wait for the registry to name a primary.
+    // Connect to PostgreSQL directly, because `app.sql` would wait for the registry to name a primary.
     for sql in ["CREATE TABLE without_agent ()", "DROP TABLE without_agent"] {
         agent.postgres().ask(database, sql).await?;
     }
@@ -140,7 +142,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
     fleet.shutdown().await
 }
 
-/// Keeps the JSON of each octet-counted syslog message.
+/// Receives length-prefixed (octet-counted) syslog messages, and adds the JSON of each message to `records`.
 async fn receive_syslog(listener: TcpListener, records: Arc<Mutex<Vec<String>>>) -> Result<()> {
     loop {
         let (mut socket, mut bytes) = (listener.accept().await?.0, Vec::new());
@@ -171,7 +173,8 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     let primary = fleet.wait_replicated(GROUP).await?;
     let alerts = async |kind: &str| app.eventually("alert ls", |all| all.to_string().contains(kind)).await;
 
-    // The receiver does not read yet, and the store is unavailable.
+    // The SIEM does not read from its socket yet. After the first DROP, the store becomes unavailable too. Each fault
+    // must raise an alert.
     drop_table(&app, "stored_early").await?;
     finds(&app, "stored_early", false).await?;
     set_store(&fleet, false)?;

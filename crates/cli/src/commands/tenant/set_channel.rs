@@ -12,13 +12,13 @@ use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
-/// Move a tenant to another schema channel that has all of its migrations
+/// Move a tenant to another schema channel
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant set-channel cho-ray beta --dry-run\n  reeve tenant set-channel cho-ray beta\n\nNo version's file runs. `reeve tenant migrate` or the next rollout applies those that the tenant lacks."
+    after_help = "Examples:\n  reeve tenant set-channel cho-ray beta --dry-run\n  reeve tenant set-channel cho-ray beta\n\nThe new channel must have every migration that the tenant has applied. This command runs no versioned migration.\n`reeve tenant migrate` or the next rollout applies the migrations that the tenant lacks."
 )]
 pub struct SetChannel {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
     /// The channel's name
     channel: String,
@@ -73,7 +73,7 @@ struct Place {
     names: schema::Versions,
     channel: String,
     version: u32,
-    /// Applied versions that come after a missing one.
+    /// Versions that the tenant has applied although it lacks an earlier version.
     later_versions: Vec<u32>,
     wanted_version: u32,
 }

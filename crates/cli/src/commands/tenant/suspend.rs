@@ -11,7 +11,7 @@ use crate::session::Session;
 /// Disconnect and refuse a tenant's clients; its data stays
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant suspend cho-ray --reason 'unpaid since May'\n\nIt no longer resolves, PostgreSQL refuses its logins, and its sessions are ended. `reeve tenant resume` undoes it."
+    after_help = "Examples:\n  reeve tenant suspend cho-ray --reason 'unpaid since May'\n\nThe tenant no longer resolves, PostgreSQL refuses its logins, and its sessions are ended.\n`reeve tenant resume` undoes the suspension."
 )]
 pub struct Suspend {
     /// The tenant's id or slug
@@ -56,7 +56,8 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     super::print(suspended, would, args.trial, session)
 }
 
-/// Why the group's agent cannot enforce a suspension now. `None` if it can, or if the group cannot be fetched.
+/// Returns the reason why the agent of the group's primary cannot enforce a suspension now. Returns `None` if the
+/// agent can enforce it, or if the group cannot be fetched.
 async fn pending_because(group: &str, session: &Session) -> Option<String> {
     let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api().ok()?.groups().get_group(session.ask(request)).await;

@@ -10,7 +10,7 @@ use crate::output::{Page, Show, ago_ms, bytes, col, lines, plain, table, time, t
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const GAP: char = '·';
-/// Six intervals make half an hour.
+/// A bar covers half an hour, which is six of the history's five-minute intervals.
 const INTERVALS_PER_BAR: usize = 6;
 
 #[derive(Debug, Serialize)]

@@ -25,7 +25,7 @@ const HELP: &str = "Examples:
   reeve top --group vn-1 --limit 5 -o json
   reeve top --history --tenant cho-ray
 
-On a terminal the table is refreshed until Ctrl-C. Rates are of the last five seconds.
+On a terminal the table is refreshed until Ctrl-C. Rates are measured over the last five seconds.
 LOAD is the time spent in statements per second: 100 % is one statement running all the time.";
 
 /// List the tenants with the most load
@@ -44,10 +44,12 @@ pub struct Top {
     /// Only tenants of this group
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Print once, also on a terminal
+    /// Print the table once and exit, even on a terminal
     #[arg(long)]
     once: bool,
-    /// Show the last 24 hours of one --tenant or --group, with its rollouts, failovers, restores and moves
+    /// Show the load of one --tenant or --group over the last 24 hours
+    ///
+    /// Rollouts, failovers, restores and moves in that period are listed too.
     #[arg(long, requires = "subject", conflicts_with_all = ["sort", "limit", "region"])]
     history: bool,
     /// The tenant for --history: its slug or id
@@ -99,7 +101,8 @@ pub async fn run(args: Top, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Refreshes repeatedly. It keeps going during a leader election, which may be what the user is watching.
+/// Redraws the table in a loop. While the registry is unavailable, shows the error and keeps trying, because the user
+/// may want to keep watching during a leader election.
 async fn follow(session: &Session, request: &v1::ListTenantLoadRequest) -> Result<(), Failure> {
     loop {
         let text = match fetch(session, request).await {

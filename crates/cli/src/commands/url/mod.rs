@@ -19,10 +19,10 @@ const URL_HELP: &str = "Examples:
   export DATABASE_URL=\"$(reeve url cho-ray --format prisma)\"
 
 The URL holds the password and works until the next password rotation, manual or scheduled. It
-names a CA file next to the context file. Outside `reeve dev` this needs a service identity; the
+names a CA file next to the context file. Outside `reeve dev` you need a service identity; the
 error explains how to get one. Reading the password is audited.
 
-With --read-only or --read-write it holds a new login of your own, and works until that ends.";
+With --read-only or --read-write, the URL holds a new personal login and works until that login ends.";
 
 /// Print a connection URL for a tenant's database, password included
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub struct Url {
     target: Target,
     #[command(flatten)]
     personal: PersonalArgs,
-    /// The driver that will read it
+    /// The driver that will read the URL
     #[arg(long, value_enum, default_value_t = syntax::Format::Libpq)]
     format: syntax::Format,
 }

@@ -50,7 +50,8 @@ fn address((host, port): &(String, u32)) -> String {
     }
 }
 
-/// Percent-encodes all but RFC 3986's unreserved characters. Drivers disagree on `+`, but all read `%20` and `%2B`.
+/// Percent-encodes everything except RFC 3986's unreserved characters. Drivers disagree on whether `+` means a space,
+/// but they all understand `%20` and `%2B`.
 fn escape(bytes: &[u8]) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     percent_encode(bytes, ENCODED).to_string()
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_server_needs_no_parameter_that_selects_the_primary() {
+    fn a_url_with_one_server_has_no_parameter_to_select_the_primary() {
         for format in [Format::Libpq, Format::Jdbc] {
             let url = build(&login(&[("db.example", 5432)]), format);
             assert!(url.contains("db.example:5432/t_1?") && url.ends_with(".crt"), "{url}");

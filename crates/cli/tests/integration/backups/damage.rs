@@ -59,7 +59,8 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("hue", &live).await?;
     app.expect_side_databases(0, 0).await?;
 
-    // An empty mount point does not count as damage, and no new backup is written to it.
+    // Replace the store with an empty folder, as if it were unmounted. Existing backups must not be marked as
+    // damaged, and no new backup may be written to the folder.
     let store = app.fleet.backup_dir("vn");
     fs::rename(&store, store.with_extension("away"))?;
     fs::create_dir(&store)?;
@@ -79,8 +80,8 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         // Audit records may contain table names, but never values.
         let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
-        // Look for the patient's name as UTF-8 and as a Unicode escape. The patterns must be this long: one of only
-        // four bytes would match one in 500 encrypted parts by chance.
+        // Look for the patient's name as UTF-8 and as a Unicode escape. Do not shorten the patterns: a pattern of
+        // only four bytes would by chance match one encrypted part in 500.
         let has_name = text.contains("Nguyễn") || text.contains(r"Nguy\u");
         ensure!(!names_tables && !has_name, "{file:?} is not encrypted");
     }

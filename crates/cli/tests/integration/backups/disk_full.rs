@@ -1,4 +1,4 @@
-//! A full store or a full database disk fails the operation with that reason, and loses nothing.
+//! If the backup store or the database's disk is full, the operation fails and reports that cause. No data is lost.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;
@@ -60,7 +60,7 @@ async fn a_full_disk_fails_a_backup_or_a_restore_and_loses_nothing() -> Result<(
     store.fill(6)?;
     app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "No space left").await?;
     ensure!(app.list("hue").await?.backups == [backup]);
-    // Another backup fits, because the failed backup has deleted what it wrote.
+    // The smaller backup of `vinh` fits, because the failed backup has deleted its partial files.
     app.back_up("vinh").await?;
 
     // A restore stops loading when less than 50 MB are free.

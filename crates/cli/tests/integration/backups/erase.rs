@@ -1,4 +1,5 @@
-//! A tenant's logins still work after a restore and a move. An erasure removes the databases that both leave behind.
+//! A tenant's logins still work after a restore and a move. An erasure removes the old databases that the restore and
+//! the move leave behind.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -111,8 +112,10 @@ fn save(app: &Hospitals<'_>, store: &Path, name: &str) -> Result<String> {
     Ok(saved)
 }
 
-/// `saved` holds two copies of the store from before the erasure: one made before the cluster had a key ring,
-/// one after.
+/// Checks that once the old keys are retired and dropped, no current key decrypts the erased tenant's backups.
+///
+/// `saved` holds two copies of the store from before the erasure. The first was made before the cluster had a key
+/// ring, and the second was made with a key ring.
 async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     let expect_keys = |state: &str, why: &str| {
         let receipt = app.admin.json("tenant erasure hue", 0)?;

@@ -8,7 +8,7 @@ use crate::migrations::fixture::Channel;
 /// Each case has a schema with rows, a query, and the result that the query must return before and after a restore.
 const CASES: [(&str, &str, &str); 9] = [
     (
-        // Functions that name other functions, tables and operators without a schema.
+        // The functions and the view refer to other objects by names that are not schema-qualified.
         "CREATE EXTENSION unaccent; CREATE EXTENSION citext;
          CREATE FUNCTION fold(t text) RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT lower(unaccent(t)) $$;
          CREATE TABLE street (name text, code citext); INSERT INTO street VALUES ('Đồng Khởi', 'DK');
@@ -36,7 +36,8 @@ const CASES: [(&str, &str, &str); 9] = [
         "{1,2}",
     ),
     (
-        // The hash of an enum's value depends on its OID. One partition has its columns in another order.
+        // The hash of an enum value depends on its OID, so a restored row may belong in another partition. Also, one
+        // partition has its columns in a different order.
         "CREATE TYPE kind AS ENUM ('a', 'b', 'c', 'd', 'e', 'f', 'g', 'h');
          CREATE TABLE result (k kind, n int) PARTITION BY HASH (k);
          CREATE TABLE result0 PARTITION OF result FOR VALUES WITH (modulus 2, remainder 0);
@@ -65,7 +66,8 @@ const CASES: [(&str, &str, &str); 9] = [
         "open",
     ),
     (
-        // Enough rows for several batches, a table without columns, and a row that looks like COPY's end marker.
+        // `note` has enough rows for several batches, and one row looks like COPY's end marker. The table `nothing`
+        // has no columns.
         r"CREATE TABLE note (body text); INSERT INTO note SELECT repeat('x', 5000) || n FROM generate_series(1, 1000) n;
          INSERT INTO note VALUES ('\.'); CREATE TABLE nothing (); INSERT INTO nothing DEFAULT VALUES;",
         "SELECT count(DISTINCT body), (SELECT count(*) FROM nothing) FROM note",
@@ -168,6 +170,6 @@ async fn differences_are_named(app: &Channel<'_>) -> Result<()> {
     // The dump role may not query this materialized view, so the restore refreshed it instead of copying its rows.
     app.expect_sql("dalat", "SELECT count(*) FROM public.names", "2").await?;
     let refused = app.sql("dalat", "INSERT INTO public.patient VALUES ('Trần')").await;
-    ensure!(refused.is_err(), "a constraint that is NOT VALID must hold for new rows");
+    ensure!(refused.is_err(), "a constraint that is NOT VALID must still be enforced for new rows");
     Ok(())
 }

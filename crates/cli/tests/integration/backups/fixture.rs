@@ -1,4 +1,4 @@
-//! Tenants with data of many kinds, and ways to back them up and to compare them.
+//! Test tenants with data of many kinds, and helpers that back up the tenants and compare their data.
 
 use std::fs;
 use std::ops::Deref;
@@ -15,7 +15,7 @@ use crate::migrations::fixture::Channel;
 pub use crate::migrations::fixture::TIMEOUT;
 
 pub const GROUP: &str = "vn-1";
-/// A patient's name, which no message and no object in a store may contain.
+/// A patient's name. It must never appear in a message or in an object in a backup store.
 pub const NAME: &str = "Nguyễn Thị Lan";
 
 const SCHEMA: &str = r#"
@@ -36,7 +36,7 @@ ALTER TABLE "Ghi chú; ""x""" ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURIT
 CREATE POLICY readable ON "Ghi chú; ""x""" USING (NOT is_sealed) WITH CHECK (true);
 "#;
 
-/// Computes a digest of every row and of a sequence's state.
+/// Counts the patients, and computes a digest of the rows of all three tables.
 const DIGEST: &str = r#"SELECT count(*) || ' ' || md5(concat(string_agg(p::text, ',' ORDER BY id),
     (SELECT string_agg(v::text, ',' ORDER BY patient) FROM ward.visit v),
     (SELECT string_agg(n::text, ',' ORDER BY id) FROM "Ghi chú; ""x""" n))) FROM patient p"#;
@@ -112,7 +112,7 @@ impl<'a> Hospitals<'a> {
     }
 
     /// Checks how many databases are still being loaded, and how many a restore has replaced and kept.
-    /// Also checks that none of the temporary roles that load a dump is left.
+    /// Also checks that the temporary roles for loading a dump have all been dropped.
     pub async fn expect_side_databases(&self, loading: usize, replaced: usize) -> Result<()> {
         let count = "SELECT count(*) FILTER (WHERE datname ~ '_new_'), count(*) FILTER (WHERE datname ~ '_old_'), \
             (SELECT count(*) FROM pg_roles WHERE rolname ~ '_new_') FROM pg_database";
@@ -175,7 +175,8 @@ impl<'a> Hospitals<'a> {
         Ok(ended)
     }
 
-    /// Waits until an operation is rolled back for this reason, and with this text.
+    /// Waits until the operation ends. Checks that it was undone with this `reason`, and that its detail contains
+    /// `text`.
     pub async fn undone(&self, operation: Operation, reason: &str, text: &str) -> Result<()> {
         let ended = tenants::ended(self.fleet.api(), &operation.id, TIMEOUT).await?;
         println!("{}: {}", ended.reason, ended.detail);
@@ -201,7 +202,7 @@ pub fn run(postgres: &Postgres, program: &str, database: &str, args: &[&str]) ->
     Ok(())
 }
 
-/// Sorted by path.
+/// Lists the files in `dir` and its subfolders, sorted by path.
 pub fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -25,7 +25,7 @@ const HELP: &str = "Examples:
   reeve tenant set cho-ray --quota 20GB --on-quota block
 
 Other fields are kept. Services see the change at once; a connection limit or quota applies within seconds.
-A change that the tenant's database or backups would violate is refused. So is one that meets a concurrent change.";
+A change is refused if the tenant's database or backups would violate it, or if the tenant is changed concurrently.";
 
 /// Change a tenant's domains, settings, labels, name, regions, class, connection limit or quota
 #[derive(Debug, Args)]
@@ -54,7 +54,9 @@ pub struct Set {
     /// A token subject to remove
     #[arg(long, value_name = "ISSUER|SUBJECT")]
     remove_subject: Vec<String>,
-    /// A setting for its services: true, false, a whole number, or text ("900" in double quotes is text)
+    /// A setting for the tenant's services
+    ///
+    /// The value is true, false, an integer or text. A value in double quotes, such as "900", is text.
     #[arg(long, value_parser = setting::pair, value_name = "NAME=VALUE")]
     setting: Vec<(String, Setting)>,
     /// Settings to remove
@@ -83,8 +85,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ("--remove-header", Kind::Header, &args.remove_header),
         ("--remove-subject", Kind::Subject, &args.remove_subject),
     ])?;
-    // Choose the fields by the flags, not by what differs, so that a command repeated with its --request-id sends the
-    // same request.
+    // The request names each field that has a flag, even if the field already has the wanted value. That way, a
+    // command that is repeated with the same --request-id sends the same request.
     let fields = [
         ("display_name", args.display_name.is_some()),
         ("claims", !added.is_empty() || !removed.is_empty()),
@@ -127,7 +129,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     super::print(answer.into_inner().tenant, would, args.trial, session)
 }
 
-/// The first claim, label or setting that the flags remove but the tenant does not have. That is probably a typo.
+/// Finds the first claim, label or setting that a flag asks to remove but that the tenant does not have. Such a name
+/// is probably a typo.
 fn first_absent(fields: &Fields, claims: &[reeve_client::Claim], args: &Set) -> Option<String> {
     let claim = claims.iter().find(|claim| !fields.claims.contains(claim));
     let label = args.unlabel.iter().find(|name| !fields.labels.contains_key(*name));

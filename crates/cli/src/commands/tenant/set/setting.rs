@@ -11,7 +11,8 @@ pub fn pair(text: &str) -> Result<(String, Setting), String> {
     Ok((name, exact(value(&text))?))
 }
 
-/// Refuses an integer that is too large for a double. The API sends numbers as doubles, and would round it.
+/// Refuses an integer that a double may not hold exactly. The API sends numbers as doubles, so such an integer could
+/// be rounded.
 pub fn exact(setting: Setting) -> Result<Setting, String> {
     const EXACT_MAX: u64 = 1 << 53;
     match setting {
@@ -22,7 +23,8 @@ pub fn exact(setting: Setting) -> Result<Setting, String> {
     }
 }
 
-/// `true` and `false` are booleans and `900` is a number. Anything else is text, and so is anything in double quotes.
+/// Infers a value's type. `true` and `false` are booleans, an integer such as `900` is a number, and anything else is
+/// text. A value in double quotes is always text.
 pub fn value(text: &str) -> Setting {
     if let Some(quoted) = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
         return Setting::Text(quoted.to_owned());
@@ -42,7 +44,7 @@ pub fn all(wire: Option<&prost_types::Struct>) -> BTreeMap<String, Setting> {
     known.collect()
 }
 
-/// The settings in a response, for output.
+/// The settings in a response, as JSON values for printing.
 pub fn shown(wire: Option<&prost_types::Struct>) -> BTreeMap<String, serde_json::Value> {
     let all = all(wire).into_iter();
     all.map(|(name, value)| (name, json(&value))).collect()

@@ -64,7 +64,7 @@ impl From<v1::GetHealthResponse> for Health {
 }
 
 impl Health {
-    /// A one-line summary, followed by the conditions behind it.
+    /// A one-line summary, followed by a table of all conditions.
     pub fn page(&self) -> Page {
         let of = |grade: &str| -> Vec<&str> {
             let these = self.conditions.iter().filter(|one| one.grade == grade);

@@ -27,20 +27,21 @@ pub struct Tenant {
     pub allowed_regions: Vec<String>,
     pub claims: Vec<Claim>,
     pub group: String,
-    /// Its group's primary has stopped sending heartbeats. Omitted if false.
+    /// Whether the primary of the tenant's group has stopped sending heartbeats. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub group_silent: bool,
     pub database: String,
-    /// Left out for a database that sorts by code point.
+    /// The database's locale. Omitted if the database sorts by code point.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub locale: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub database_settings: BTreeMap<String, String>,
     pub schema_channel: String,
     pub schema_applied: u32,
-    /// 0 means the newest version.
+    /// The version that the tenant is pinned at, or 0 if its target is the newest version.
     pub schema_target: u32,
-    /// The names of the applied version and the target version. Empty unless the channel was pushed.
+    /// The names of the applied version and (in the next field) the target version. Versions have names only in a
+    /// channel that was uploaded with `reeve schema push`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schema_applied_name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -50,7 +51,7 @@ pub struct Tenant {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
     pub labels: BTreeMap<String, String>,
-    /// Left out while there are none.
+    /// Omitted if the tenant has no settings.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
     pub current_operation: String,
@@ -237,13 +238,13 @@ pub struct Status {
     pub health: Option<Health>,
     pub group: Option<Group>,
     pub operation: Option<Operation>,
-    /// Only with a quota that blocks growth.
+    /// Set only if the tenant has a quota of the kind that blocks growth.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
     pub freshness: Freshness,
 }
 
-/// Whether a tenant's quota refuses its inserts and updates now.
+/// Whether a tenant's inserts and updates are currently blocked by its quota.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Growth {

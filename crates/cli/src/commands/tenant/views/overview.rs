@@ -19,14 +19,15 @@ pub struct Overview {
     #[serde(flatten)]
     pub tenant: Tenant,
     pub health: Health,
-    /// `None`: not checked.
+    /// `None` if the load was not checked.
     pub load: Option<Load>,
 }
 
 #[derive(Debug, Serialize)]
 pub struct Health {
     pub grade: String,
-    /// The first condition with that grade, and its message. Both are empty if the grade is good.
+    /// The name of the first condition whose grade is `grade`. `message` holds that condition's message. Both fields
+    /// are empty if the grade is good.
     pub condition: String,
     pub message: String,
 }
@@ -38,7 +39,7 @@ pub struct Load {
     pub connections: u32,
     pub lock_waits: u32,
     pub size_bytes: Option<u64>,
-    /// Whether a standby has no recent measurements, so that the numbers are lower bounds.
+    /// True if a standby has no recent measurements. The real load may then be higher than these numbers.
     pub incomplete: bool,
 }
 

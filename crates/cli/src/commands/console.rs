@@ -15,13 +15,13 @@ use crate::session::{Session, duration};
 /// Open the web console in a browser, signed in as you
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve console\n  reeve console --no-browser --ttl 10m\n\nThe link works once, for whoever opens it first. A browser is started only from a terminal; BROWSER chooses which."
+    after_help = "Examples:\n  reeve console\n  reeve console --no-browser --ttl 10m\n\nThe link works once, for whoever opens it first. The command starts a browser only when run from a terminal.\nSet the BROWSER environment variable to choose the browser."
 )]
 pub struct Console {
     /// Only print the sign-in link
     #[arg(long)]
     no_browser: bool,
-    /// How long the link can be opened; at most 15m
+    /// How long the link is valid; at most 15m
     #[arg(long, value_parser = duration, default_value = "2m", value_name = "TIME")]
     ttl: Duration,
 }
@@ -52,7 +52,8 @@ pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a browser if the session is interactive. The URL is always printed, so a failure is only a note.
+/// Starts a browser if the session is interactive. If the browser does not start, prints a note instead of failing,
+/// because the caller prints the URL and the user can open it by hand.
 pub(super) fn open_browser(url: &str, session: &Session) {
     // Open only HTTP(S) URLs: the desktop would pass other schemes to other programs.
     if !session.is_watched() || !(url.starts_with("https://") || url.starts_with("http://")) {

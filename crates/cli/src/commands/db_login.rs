@@ -22,12 +22,12 @@ enum Verb {
     /// List the open logins
     #[command(after_help = "Examples:\n  reeve db-login ls\n  reeve db-login ls cho-ray -o wide")]
     Ls {
-        /// Only those of this tenant
+        /// List only this tenant's logins
         tenant: Option<String>,
     },
     /// End a login and its sessions
     #[command(
-        after_help = "Examples:\n  reeve db-login revoke l_0123456789ab\n\nAnyone may end their own login. Operators and admins may end any."
+        after_help = "Examples:\n  reeve db-login revoke l_0123456789ab\n\nAnyone may end their own login. Operators and admins may end any login."
     )]
     Revoke {
         /// The login's id

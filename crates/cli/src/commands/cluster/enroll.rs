@@ -19,10 +19,10 @@ use crate::session::{GlobalArgs, NodesArgs, Session};
 /// Exchange a join token for a certificate, and save it as a context
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve cluster enroll --token-file vera.token --nodes n1.example:7400 --name hospital\n  reeve cluster enroll --token-file kiosk.token --name kiosk --dir /etc/kiosk\n\nWithout --nodes, the nodes of the context NAME or of the current context are used.\nA person's context becomes the current one; a service's only if there is none."
+    after_help = "Examples:\n  reeve cluster enroll --token-file vera.token --nodes n1.example:7400 --name hospital\n  reeve cluster enroll --token-file kiosk.token --name kiosk --dir /etc/kiosk\n\nWithout --nodes, the nodes of the context NAME or of the current context are used.\nA person's context always becomes the current context. A service's context does so only if no context is current."
 )]
 pub struct Enroll {
-    /// The file that holds the token, which keeps it off the command line
+    /// The file that holds the token; a file keeps the token off the command line
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
     /// The file with a JWT, for an enrollment token that requires one
@@ -84,8 +84,9 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A session for a service, configured by the environment variables that the client libraries use. Enrolls the service
-/// first if necessary. `None` if the variables are not set, or if flags choose an identity.
+/// Returns a session for a service, configured by the environment variables that the client libraries use. Enrolls the
+/// service first if necessary. Returns `None` if the variables are not set, or if the command's flags choose an
+/// identity.
 pub(crate) async fn service_from_environment(session: &Session) -> Result<Option<Session>, Failure> {
     let flags = session.flags();
     let (token, token_file) = (variable("REEVE_JOIN_TOKEN"), variable("REEVE_JOIN_TOKEN_FILE"));
@@ -118,7 +119,7 @@ pub(crate) async fn service_from_environment(session: &Session) -> Result<Option
     Ok(Some(Session::new(flags, NodesArgs { nodes })))
 }
 
-/// An empty variable counts as unset.
+/// Reads an environment variable. An empty variable counts as unset.
 pub(crate) fn variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
@@ -136,7 +137,7 @@ async fn enroll_into(
     let enrolled = join::enroll_with_oidc(nodes, token, &oidc_token, &request(dir)?).await;
     let enrolled = enrolled.map_err(|error| match error.to_string().contains(OIDC) {
         true => Failure::from(error)
-            .fix("compare the JWT with what `reeve enrollment-token ls -o yaml` shows to an admin"),
+            .fix("ask an admin to compare the JWT with the output of `reeve enrollment-token ls -o yaml`"),
         false => error.into(),
     })?;
     let [cert, _, ca] = files_of(dir);
@@ -164,7 +165,8 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Saves the context, and returns its name and whether it is current. A service's context never replaces a person's.
+/// Saves the context, and returns its name and whether it is now the current context. A service's context never
+/// overwrites a person's context: it is saved under a longer name instead.
 fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
     let path = context_file::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -195,7 +197,8 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
     JoinToken::parse(&text).map_err(|error| bad(&error))
 }
 
-/// Refuses a folder that holds unrelated certificates. A folder with a key is left for [`request`] to check.
+/// Refuses a folder that holds unrelated certificates. Skips a folder that holds a key, because [`request`] checks
+/// such a folder.
 fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
     let [cert, key, ca] = files_of(dir);
     if key.exists() {
@@ -205,12 +208,13 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
         |pem: &[u8]| token.pins().any(|pin| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &pin));
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
         .map_err(|error| wrote(&ca, &error))?;
-    // A certificate next to this cluster's root is left over from an earlier identity.
+    // If the folder holds this cluster's root certificate, a client certificate in the folder is left over from an
+    // earlier identity and may be replaced.
     files::ensure_replaceable(&cert, "part of an identity", |_| ca.exists())
         .map_err(|error| wrote(&cert, &error))
 }
 
-/// Certificate, key and root.
+/// The paths of the client certificate, its key and the root certificate.
 fn files_of(dir: &Path) -> [PathBuf; 3] {
     ["client.crt", "client.key", "root.crt"].map(|name| dir.join(name))
 }

@@ -32,7 +32,7 @@ pub struct Init {
     /// Address at which clients reach the first node
     #[arg(long, default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     api: String,
-    /// Address at which other nodes reach it
+    /// Address at which other nodes reach the first node
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
     /// Address for /livez, /readyz and /metrics
@@ -106,7 +106,8 @@ fn region(name: &str) -> Region {
     Region { name: name.to_owned(), display_name: name.to_owned() }
 }
 
-/// The address to listen on. Without `bind`, an advertised host name other than `localhost` means all interfaces.
+/// Returns the address to listen on. If `bind` is not given and the advertised host is a name other than `localhost`,
+/// the node listens on all interfaces.
 pub(crate) fn listen(bind: Option<&str>, advertised: &str) -> String {
     let (host, port) = advertised.rsplit_once(':').unwrap_or((advertised, ""));
     match bind {
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_listen_address_defaults_from_the_advertised_address() {
+    fn the_default_listen_address_is_derived_from_the_advertised_address() {
         assert_eq!(listen(None, "10.0.0.7:7400"), "10.0.0.7:7400");
         assert_eq!(listen(None, "localhost:7400"), "127.0.0.1:7400");
         assert_eq!(listen(None, "n1.example:7400"), "0.0.0.0:7400");

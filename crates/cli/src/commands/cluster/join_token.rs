@@ -22,19 +22,23 @@ pub struct JoinToken {
     /// The role of the new identity
     #[arg(long, value_enum)]
     role: Role,
-    /// Its name; nodes are numbered automatically
+    /// The name of the new identity; nodes are numbered automatically instead
     #[arg(long, required_if_eq_any([("role", "agent"), ("role", "service"), ("role", "operator"), ("role", "auditor"), ("role", "admin")]))]
     name: Option<String>,
-    /// For agents: the region of its PostgreSQL server
+    /// For an agent: the region of its PostgreSQL server
     #[arg(long, required_if_eq("role", "agent"), value_name = "REGION")]
     region: Option<String>,
-    /// For agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
+    /// For an agent: its group; by default a new group with the agent's name
+    ///
+    /// If the group already exists, the agent joins it as a standby.
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// For agents: a provider runs the group's PostgreSQL. Naming an existing group adds a spare agent to it
+    /// For an agent: the group's PostgreSQL server is run by a provider
+    ///
+    /// If the group already exists, the agent joins it as a spare agent.
     #[arg(long)]
     external: bool,
-    /// For services: the tenants it may access; all by default
+    /// For a service: the tenants that it may access; all tenants by default
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
     /// How long the token is valid; at most 24h

@@ -1,4 +1,5 @@
-//! Requires a leader before a membership or leadership change, and waits for the change to take effect.
+//! Helpers for the commands that change the cluster's members or its leader. They check that there is a leader before
+//! the change, and wait for the change to take effect.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub async fn until<T>(
 ) -> Result<T, Failure> {
     let looking = async {
         loop {
-            // Ignore errors: the node that was asked may be the one that is leaving, and the next poll asks another.
+            // Ignore errors. The call may have gone to the node that is leaving, and the next poll asks another node.
             if let Ok(picture) = ClusterView::fetch(session).await
                 && let Some(found) = picture.leader().and_then(|_| is_so(&picture.best))
             {

@@ -1,4 +1,4 @@
-//! Fetches the member list from one node and then each node's own status, so that no leader is needed.
+//! Fetches the member list from one node, and then asks each node for its own status. This works without a leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use tonic::Request;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// A healthy node responds within milliseconds, so this is enough to call a node unreachable.
+/// A node that does not respond within this time counts as unreachable. A healthy node responds within milliseconds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout when a node must hash its entire state.
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ impl ClusterView {
         ClusterView::taken(session, stale()).await
     }
 
-    /// Also fetches each node's state hash for comparison. That is slow, because a node reads its entire state.
+    /// Like `fetch`, but also fetches each node's state hash. This is slow, because each node reads its entire state.
     pub async fn fetch_detailed(session: &Session) -> Result<ClusterView, Failure> {
         let request = v1::GetClusterRequest { with_state_hash: true, ..stale() };
         ClusterView::taken(session, request).await
@@ -45,8 +45,9 @@ impl ClusterView {
     async fn taken(session: &Session, question: v1::GetClusterRequest) -> Result<ClusterView, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
-        // Renew the caller's certificate if that is due. `status --watch` can run for longer than a certificate lasts,
-        // and `check` should warn about the caller's certificate only if renewal fails.
+        // Renew the caller's certificate if renewal is due. Two commands need this. `status --watch` can run for
+        // longer than a certificate is valid. `check` should warn about the caller's certificate only if renewal
+        // fails.
         if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
             drop(session.renew().await);
         }
@@ -103,7 +104,8 @@ impl ClusterView {
         self.response(node)?.vitals.as_ref()
     }
 
-    /// The leader, if it has a quorum. A node without a quorum may still name a leader that is gone.
+    /// The leader's id, if the node that reports it is in contact with a quorum. A node that has lost that contact may
+    /// still report a leader that is gone.
     pub fn leader(&self) -> Option<u64> {
         let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
         (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)
@@ -113,7 +115,8 @@ impl ClusterView {
         self.best.nodes.iter().filter(|node| votes(node))
     }
 
-    /// How many log entries a node is behind, by the leader's record or else by the node's own.
+    /// How many log entries a node is behind. Uses the log index that the leader has recorded for the node. If the
+    /// leader has no record, uses the index that the node itself reports.
     pub fn lag(&self, node: &v1::Node) -> Option<u64> {
         let last = self.best.vitals.as_ref()?.last_index;
         let own = || Some(self.stats(node.id)?.last_index);
@@ -133,7 +136,8 @@ fn own_id(response: &v1::GetClusterResponse) -> u64 {
     response.freshness.as_ref().map_or(0, |freshness| freshness.node_id)
 }
 
-/// Ranks responses by authority: contact with a quorum first, then the higher term, then being the leader.
+/// Ranks a response by how authoritative it is. A node in contact with a quorum ranks highest. Ties go to the node
+/// with the higher term, and then to the leader.
 fn rank(response: &v1::GetClusterResponse) -> (bool, u64, bool) {
     let hears = response.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
     (hears, response.term, response.leader_id == own_id(response))

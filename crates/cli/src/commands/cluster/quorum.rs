@@ -8,11 +8,13 @@ use super::node_status::{self, ClusterView};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// Short, because the command has already timed out once, and every node may be down.
+/// This timeout is short, because the command has already timed out once, and every node may be down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A node without a leader holds a call until its deadline, so the caller sees only a timeout. This asks each node
-/// for its own view, and reports `NO_LEADER` with the nodes that are down.
+/// Turns a timeout into a `NO_LEADER` failure that lists the nodes that are down, if the cluster has no leader.
+///
+/// A node without a leader keeps a call waiting until the call's deadline, so the caller sees only a timeout. To find
+/// the cause, this function asks each node for its status.
 pub async fn explain(failure: Failure, session: &Session) -> Failure {
     let is_unanswered =
         failure.exit == Exit::Unavailable && matches!(failure.reason, None | Some(ErrorReason::NoLeader));
@@ -36,7 +38,7 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     };
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
-    // Unless the original message is the generic one, it names the action that failed, so keep it.
+    // Keep the original message if it names the action that failed. The generic message for `Unavailable` does not.
     let without_context = Failure::from(tonic::Status::unavailable(""));
     match failure.what == without_context.what {
         true => explained,

@@ -20,10 +20,12 @@ use crate::session::Session;
 pub struct RemoveNode {
     /// The node's id, as shown by `reeve cluster members`
     id: u64,
-    /// CLUSTER/ID, to confirm; prompted for on a terminal
+    /// Confirm the removal with CLUSTER/ID; on a terminal, the command prompts for it
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
-    /// Remove it even if too few healthy voters remain for a quorum; writes may stop permanently
+    /// Remove the node even if too few healthy voters remain for a quorum
+    ///
+    /// The registry may then stop accepting writes permanently.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -80,7 +82,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     session.print(&RemoveNodeResult { id, voters_before, voters })
 }
 
-/// Describes the number of voters, and the failures that they tolerate, before and after the removal.
+/// Describes how the removal changes the number of voters and the number of node failures that the cluster tolerates.
 fn meaning(picture: &ClusterView, id: u64) -> Result<String, Failure> {
     let Some(node) = picture.best.nodes.iter().find(|node| node.id == id) else {
         let failure = Failure::new(Exit::NotFound, format!("there is no node {id}"), "");

@@ -28,7 +28,9 @@ const REST_OF_SCREEN: &str = "\u{1b}[J";
     after_help = "Examples:\n  reeve cluster status\n  reeve cluster status --nodes n2.example:7400 -o json\n  reeve cluster status --watch --every 5s"
 )]
 pub struct Status {
-    /// Refresh until Ctrl-C: in place on a terminal, appended otherwise
+    /// Refresh the status until Ctrl-C
+    ///
+    /// On a terminal, each update redraws the screen. Otherwise, each update is appended to the output.
     #[arg(long)]
     watch: bool,
     /// Refresh interval
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn other_output_is_appended_without_control_characters() {
+    fn without_a_terminal_updates_are_appended_without_control_characters() {
         let mut blocks = WatchOutput::Blocks { is_begun: false };
         assert_eq!(blocks.text("one", "now"), "now\n\none\n");
         assert_eq!(blocks.text("two", "later"), "\nlater\n\ntwo\n");

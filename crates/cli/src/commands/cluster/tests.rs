@@ -99,7 +99,7 @@ fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
-fn a_backup_is_missing_only_after_a_node_has_listed_the_store() {
+fn a_backup_is_reported_overdue_only_after_a_node_has_listed_the_backup_store() {
     let backup_alarms = |listed: &'static [u64]| {
         let restarted = move |id: u64, response: &mut v1::GetClusterResponse| {
             let stats = response.vitals.as_mut().unwrap();
@@ -126,7 +126,7 @@ fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
-fn a_healthy_cluster_fits_a_narrow_terminal() {
+fn the_status_of_a_healthy_cluster_fits_a_narrow_terminal() {
     let expected = "\
 cluster      hospital
 id           c1
@@ -195,7 +195,7 @@ fn each_problem_raises_only_its_own_alarms() {
     assert_eq!(
         found(full_and_owed),
         [("disk_full", 3), ("quorum_at_edge", 0)],
-        "a full disk is reported once"
+        "a full disk must not also raise the alarm for an overdue snapshot"
     );
     assert_eq!(found(|v| v.archive_whole = false), [("archive_hole", 3)]);
     assert_eq!(found(|v| v.audit_chains_whole = false), [("audit_broken", 3)]);
@@ -240,7 +240,7 @@ fn each_problem_raises_only_its_own_alarms() {
 }
 
 #[test]
-fn a_check_marks_what_passed_and_suggests_fixes_for_the_rest() {
+fn the_report_marks_passed_checks_and_suggests_fixes_for_failed_checks() {
     let well = CheckReport::of(&picture(|_, _| {}, &[]));
     assert!(well.passed);
     let text = well.table();

@@ -21,7 +21,9 @@ pub struct Compliance {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Check TLS, encryption, isolation, backups, keys, data locations and access; exit with 10 unless every line passes
+    /// Check TLS, encryption, isolation, backups, keys, data locations and access
+    ///
+    /// The exit code is 10 if any check fails or cannot be made.
     #[command(
         after_help = "Examples:\n  reeve compliance report\n  reeve compliance report cho-ray --html cho-ray.html\n  reeve compliance report --days 365 -o json > report.json"
     )]
@@ -32,10 +34,10 @@ enum Verb {
 struct ReportArgs {
     /// The tenant's slug or id [default: every tenant]
     tenant: Option<String>,
-    /// List who had access in this many past days
+    /// List the identities that had access in the last DAYS days
     #[arg(long, value_name = "DAYS", default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3_660))]
     days: u32,
-    /// Also write the report as a page that can be printed
+    /// Also write the report as a printable HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -43,7 +45,10 @@ struct ReportArgs {
 pub async fn run(compliance: Compliance, session: &Session) -> Result<(), Failure> {
     let Verb::Report(args) = compliance.verb;
     if args.tenant.as_deref() == Some("") {
-        return Err(Failure::usage("the tenant is empty", "name one, or leave it out for every tenant"));
+        return Err(Failure::usage(
+            "the tenant is empty",
+            "name a tenant, or omit the argument to check every tenant",
+        ));
     }
     let report = fetch(args.tenant.unwrap_or_default(), args.days, session).await?;
     if let Some(path) = &args.html {

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, col, plain, table, time, to_the_second, wrap};
 
-/// The tag by which a page that Reeve wrote is recognised.
+/// This tag marks an HTML file as a report that Reeve wrote, and that Reeve may therefore overwrite.
 pub const GENERATOR: &str = r#"<meta name="generator" content="reeve compliance report">"#;
 
 #[derive(Debug, Serialize, Template)]

@@ -78,7 +78,7 @@ impl TenantCatalog {
         }
     }
 
-    /// The wanted tenants that are serving, sorted by slug. An empty `wanted` means all tenants.
+    /// The tenants in `wanted` that are active and have a primary, sorted by slug. An empty `wanted` means all tenants.
     pub fn serving(&self, wanted: &[String]) -> Vec<&v1::Resolution> {
         let serving = self.tenants.values().filter(|one| {
             one.state() == State::Active
@@ -91,7 +91,8 @@ impl TenantCatalog {
         serving
     }
 
-    /// A wanted tenant whose address is not known yet, because it was already switching groups at the first listing.
+    /// Finds a tenant in `wanted` whose address is not known yet. This happens if the tenant was already switching to
+    /// another group when the watch first listed it.
     pub fn awaited(&self, wanted: &[String]) -> Option<&v1::Resolution> {
         let mut all = self.tenants.values();
         all.find(|one| one.switching && one.write.is_none() && is_wanted(one, wanted))
@@ -113,8 +114,9 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// During an election or a switch to another group, fills in the last known primary. This keeps the tenant in the
-/// connection file, so that libpq can find the next primary among the hosts listed there.
+/// Fills in the tenant's last known primary while its group elects a new primary, or while the tenant switches to
+/// another group. The tenant then stays in the connection file, and libpq can find the next primary among the hosts
+/// that the file lists.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switching_tenant_stays_listed_or_is_awaited() {
+    fn a_switching_tenant_stays_listed_only_if_its_old_address_is_known() {
         let held = |slug| v1::Resolution {
             write: None,
             changing_primary: true,
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_watch_resumes_or_relists_and_keeps_tenants_meanwhile() {
+    fn known_tenants_are_kept_while_a_new_watch_resumes_or_lists_again() {
         let mut roll = TenantCatalog::default();
         roll.begins();
         roll.take(Some(Event::Initial(tenant("a", State::Active, 1))));

@@ -1,6 +1,7 @@
-//! Renders PgBouncer's `auth_hba_file`, which decides which of its users may open which tenant.
+//! Renders PgBouncer's `auth_hba_file`. Its rules list the tenants that each PgBouncer user may connect to.
 //!
-//! PgBouncer logs in to PostgreSQL with the tenant's password for any client, so these rules are the only check.
+//! PgBouncer logs in to PostgreSQL with the tenant's password, whoever the client is. PostgreSQL therefore cannot tell
+//! the clients apart, and only these rules keep a client out of other tenants' databases.
 
 use std::fmt::Write;
 
@@ -9,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 /// The start of the first line. It is followed by a checksum of the rules, which reveals manual edits.
 const HEADER: &str = "# Written by `reeve pgbouncer-ini`; change it with --user. ";
-/// Stands for every tenant in the file.
+/// The wildcard in `--user NAME=*`. It matches every tenant in the file.
 const EVERY_TENANT: &str = "*";
 
 /// One `--user NAME=TENANT[,TENANT…]`.
@@ -48,7 +49,7 @@ impl User {
 
 /// Renders the rules. If `users` is empty, each tenant is open to the user whose name is the tenant's slug.
 pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
-    // Allow every user on PgBouncer's admin database. PgBouncer itself limits it to `admin_users` and `stats_users`.
+    // Allow every user on PgBouncer's admin database. PgBouncer itself admits only `admin_users` and `stats_users`.
     let mut rules = allow("pgbouncer", "all");
     for tenant in tenants {
         let named = users.iter().filter(|user| user.may_open(tenant));
@@ -61,7 +62,7 @@ pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
     format!("{HEADER}{}\n{rules}", checksum(&rules))
 }
 
-/// Whether the text is as [`render`] wrote it.
+/// Whether [`render`] wrote the text, and the text has not been edited since.
 pub fn is_ours(text: &str) -> bool {
     let parts = text.strip_prefix(HEADER).and_then(|rest| rest.split_once('\n'));
     parts.is_some_and(|(sum, rules)| sum == checksum(rules))

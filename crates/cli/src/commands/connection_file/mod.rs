@@ -1,7 +1,7 @@
 //! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs that use no Reeve client.
 //!
-//! A file holds each tenant's address and login. With `--watch` it is kept up to date. `reeve pool` does the same for
-//! a PgBouncer of its own.
+//! A connection file holds each tenant's address and login. With `--watch`, the command keeps the file up to date.
+//! `reeve pool` uses the same code to configure the PgBouncer that it runs.
 //!
 //! ```text
 //! watch ─► TenantCatalog ──────┐
@@ -31,10 +31,10 @@ const SERVICE_HELP: &str = "Examples:
   reeve service-file ~/.reeve_service.conf --watch
   reeve service-file pg_service.conf --tenant cho-ray --tenant bach-mai --watch
 
-Writes one service per tenant, named by its slug: set PGSERVICEFILE and run psql service=cho-ray.
-A file with entries that Reeve did not write is refused and left as it is.
-It holds passwords and is readable only by its owner. Needs a service identity:
-`reeve cluster enroll` with a token of --role service.";
+Writes one service per tenant, named by its slug. To connect, set PGSERVICEFILE and run psql service=cho-ray.
+The file holds passwords and is readable only by its owner. The command refuses to overwrite a file with
+entries that Reeve did not write. The command needs a service identity. To get one, run
+`reeve cluster enroll` with a join token that was created with --role service.";
 
 const PGBOUNCER_HELP: &str = "Examples:
   reeve pgbouncer-ini /etc/pgbouncer/reeve.ini
@@ -50,11 +50,12 @@ Writes one database per tenant, named by its slug. Put this in pgbouncer.ini, wi
   server_tls_sslmode = verify-full
   server_tls_ca_file = /etc/pgbouncer/reeve.ini.crt
   %include /etc/pgbouncer/reeve.ini
-FILE.hba limits each user to its tenants; with another auth_type, every user can open every tenant. You keep
-the users' passwords in auth_file, as plain text or SCRAM secrets. Run this as pgbouncer's user: the file holds
-passwords and is readable only by its owner; an existing file keeps its owner. Use RELOAD in --then: unlike a
-signal, it reports when pgbouncer cannot read the file. With session pooling, --drain must be longer than the
-longest session. Needs a service identity.";
+FILE.hba limits each user to that user's tenants. If auth_type is not hba, every user can open every tenant.
+You maintain the users' passwords in auth_file, as plain text or SCRAM secrets.
+Run this command as pgbouncer's system user, because FILE holds passwords and only its owner can read it.
+If FILE already exists, it keeps its owner.
+In --then, use RELOAD rather than a signal, because RELOAD reports an error if pgbouncer cannot read FILE.
+With session pooling, --drain must be longer than the longest session. The command needs a service identity.";
 
 /// Write a service file for psql, psycopg and other libpq clients
 #[derive(Debug, Args)]
@@ -72,8 +73,9 @@ pub struct ServiceFile {
 pub struct PgbouncerIni {
     #[command(flatten)]
     plan: ConfigFileArgs,
-    /// Let a user of auth_file open these tenants; 'NAME=*' for all. Without --user, each tenant is open to the user
-    /// named like its slug
+    /// Let a user from auth_file connect to these tenants; 'NAME=*' allows all
+    ///
+    /// Without --user, each tenant is open to the user whose name is the tenant's slug.
     #[arg(long = "user", value_name = "NAME=TENANTS", value_parser = hba::User::parse)]
     users: Vec<hba::User>,
 }
@@ -94,8 +96,9 @@ pub(crate) struct ConfigFileArgs {
     /// Shell command to run after each change to the file
     #[arg(long, requires = "watch", value_name = "COMMAND")]
     pub then: Option<String>,
-    /// How long connections may keep using an old password after --then has succeeded, before this command reports
-    /// to the registry that it is no longer in use
+    /// How long connections may keep using an old password after --then has succeeded
+    ///
+    /// After this time, the command reports to the registry that the old password is no longer in use.
     #[arg(long, requires = "watch", default_value = "60s", value_parser = session::duration, value_name = "TIME")]
     pub drain: Duration,
 }

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// The most concurrent requests.
+/// The maximum number of concurrent requests.
 const AT_ONCE: usize = 16;
 const RELEASE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -37,7 +37,8 @@ struct CachedPassword {
 /// A credential version that was written to the file.
 struct WrittenVersion {
     version: u64,
-    /// When older versions are no longer in use. `None` until the program that reads the file has reloaded it.
+    /// The time from which older versions count as no longer in use. `None` until the program that reads the file has
+    /// reloaded it.
     drained: Option<Instant>,
     is_acknowledged: bool,
 }
@@ -47,16 +48,16 @@ impl Passwords {
         Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
-    /// Returns a password and the resolution that it belongs to: the given resolution if its password has been fetched,
-    /// and otherwise the tenant's previous resolution.
+    /// Returns a resolution of the tenant together with the matching password. If the password for `of` has been
+    /// fetched, the resolution is `of`. Otherwise it is the tenant's previous resolution.
     pub fn fitting<'a>(&'a self, of: &'a v1::Resolution) -> Option<(&'a v1::Resolution, &'a str)> {
         let held = self.held.get(&of.tenant_id)?;
         let fitting = if held.fits(of) { of } else { &held.of };
         Some((fitting, held.password.as_str()))
     }
 
-    /// Fetches the missing passwords. A tenant that has changed again meanwhile is skipped, since the watch will report
-    /// that change. The first error is returned after all requests have finished.
+    /// Fetches the missing passwords. Skips a tenant whose credential or state differs from its entry in `serving`,
+    /// because the watch will report that change. If requests fail, returns the first error after all have finished.
     pub async fn fetch(
         &mut self,
         api: &Api,
@@ -102,7 +103,7 @@ impl Passwords {
     }
 
     /// Sets `drained` for each tenant whose new entry has been loaded by the program that reads the file.
-    /// `is_current` tests that, given the tenant's slug.
+    /// `is_current` takes a tenant's slug, and returns whether the program has loaded that tenant's entry.
     pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
         for (tenant, written) in &mut self.written {
             if written.drained.is_none()
@@ -113,8 +114,10 @@ impl Passwords {
         }
     }
 
-    /// Tells the registry that the file's passwords are no longer in use, by acknowledging each tenant's next version.
-    /// Errors are ignored: at worst, the next rotation waits for its whole grace period.
+    /// Reports to the registry that the file's passwords are no longer in use. An acknowledgement means that all older
+    /// versions are unused, so this acknowledges the version after the newest one fetched for each tenant.
+    ///
+    /// Errors are ignored. At worst, the next rotation waits until its grace period expires.
     pub async fn release(&self, api: &Api, session: &Session) {
         let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
             let request = v1::AcknowledgeCredentialRequest {
@@ -157,7 +160,7 @@ impl CachedPassword {
     }
 }
 
-/// Fetches one password. `None` if the tenant's credential or state has changed since the resolution.
+/// Fetches one password. Returns `None` if the tenant's credential or state no longer matches the resolution `of`.
 async fn ask(
     api: &Api,
     session: &Session,

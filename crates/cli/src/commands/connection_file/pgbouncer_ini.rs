@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{FileFormat, ServingTenant, UnsupportedValue};
 
-/// The name of PgBouncer's admin database, which no tenant can use.
+/// The name of PgBouncer's admin database. A tenant with this slug cannot have an entry in the file.
 const RESERVED: &str = "pgbouncer";
 
 const FIRST_LINE: &str =
@@ -24,7 +24,7 @@ fn head(ca: &Path) -> String {
     )
 }
 
-/// Every line must be one that `head` or `entry` writes.
+/// Whether every line of the text has a form that `head` or `entry` writes.
 fn is_ours(text: &str) -> bool {
     let is_line = |line: &str| {
         let is_entry = line.contains(" = host='") && line.contains(" dbname='t_") && line.ends_with('\'');

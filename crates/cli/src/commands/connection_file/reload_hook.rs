@@ -1,4 +1,5 @@
-//! Runs the `--then` command after each change: in the background, one at a time, until it succeeds.
+//! Runs the `--then` command in the background after each change to the connection file. Runs never overlap, and a
+//! failed run is retried until the command succeeds.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
@@ -38,7 +39,8 @@ impl ReloadHook {
         self.due.is_none() && self.running.is_none()
     }
 
-    /// Collects a finished run and starts a due one, without blocking. Returns the error of a run that failed.
+    /// Checks whether the current run has finished, and starts the next run if it is due. Does not block. If the
+    /// finished run failed, returns its error.
     pub async fn poll(&mut self, now: Instant) -> Option<String> {
         let mut message = None;
         if let Some(running) = self.running.take_if(|running| running.is_finished()) {
@@ -76,7 +78,7 @@ struct ProcessGroup(Option<Pid>);
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // This fails if all its processes have already exited.
+            // Ignore the error that occurs if all processes in the group have already exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -91,7 +93,7 @@ async fn run(command: String) -> Result<(), String> {
     let ended = timeout(TIMEOUT, child.wait()).await;
     match ended {
         Ok(Ok(status)) => {
-            // The command has exited, so leave its background processes running.
+            // The command exited before the timeout. Do not kill the background processes that it may have started.
             std::mem::forget(group);
             of(status)
         }

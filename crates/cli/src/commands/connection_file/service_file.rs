@@ -12,14 +12,15 @@ const LINE_BYTES_MAX: usize = 1_021;
 const MULTI_HOST: [(&str, &str); 2] =
     [("target_session_attrs", "read-write"), ("connect_timeout", CONNECT_TIMEOUT_S)];
 
-/// `pg_service.conf`.
+/// The format of `pg_service.conf`.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
 fn head(_: &Path) -> String {
     "# Written by `reeve service-file`, and written anew when anything changes.\n".to_owned()
 }
 
-/// The first line must be ours, and every service must have the lines that `entry` writes and no others.
+/// Whether the text starts with the line that `head` writes, and every service has exactly the lines that `entry`
+/// writes.
 fn is_ours(text: &str) -> bool {
     let starts =
         ["[", "host=", "port=", "dbname=t_", "user=t_", "password=", "sslmode=verify-full", "sslrootcert="];

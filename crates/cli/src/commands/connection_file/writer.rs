@@ -29,12 +29,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
 /// If the node has had no contact with a quorum for this long, the writer switches to another node.
 const STALE_MAX: Duration = Duration::from_secs(10);
-/// How long to wait for a watch event before checking the retries and the `--then` command.
+/// How long the writer waits for a watch event before it checks for a due retry and polls the `--then` command.
 const TICK: Duration = Duration::from_millis(500);
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
-/// How many times to try to get every password for the first write. After that, tenants without one are left out.
+/// How many times the writer tries to fetch all passwords before its first write. After these attempts, it writes the
+/// file without the tenants whose passwords are still missing.
 const LISTS_MAX: u32 = 10;
 /// How long the first write waits for a tenant that is switching to another group.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,7 +133,7 @@ impl<'a> ConfigWriter<'a> {
         self
     }
 
-    /// Reports that the file is no longer used, so that rotations do not wait for it.
+    /// Reports to the registry that the file is no longer used, so that password rotations do not wait for this writer.
     pub async fn release_passwords(&self) {
         self.passwords.release(&self.api, self.session).await;
     }
@@ -161,7 +162,7 @@ impl<'a> ConfigWriter<'a> {
                     "" => "default",
                     name => name,
                 };
-                let why = format!("each must be active, and have an address in network {network}");
+                let why = format!("each tenant must be active, and have an address in network {network}");
                 return Err(Failure::new(Exit::Conflict, "some tenants are unavailable", why));
             }
             self.write().await?;
@@ -329,10 +330,11 @@ impl<'a> ConfigWriter<'a> {
         if has_changed {
             // The file may have been edited since this command started.
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
-            // Never write an empty CA file: it verifies no server, and PgBouncer would not start with it.
+            // Never write an empty CA file. Clients could not verify any server with it, and PgBouncer would not start.
             if !authorities.is_empty() {
-                // The CA can change, so the CA file may hold an old certificate. Replace it if the connection file has
-                // content, which shows that this command wrote both files.
+                // The CA can change, so the CA file may hold an old certificate that this command wrote earlier. The
+                // connection file has passed the check above. If it is not empty, this command wrote both files and
+                // may replace the CA file.
                 let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
                 let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
                 files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
@@ -381,7 +383,7 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
         let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
         files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| {
             Failure {
-                // With `Exit::Conflict`, `--watch` retries until the foreign file has been moved away.
+                // `Exit::Conflict` makes `--watch` retry until the user has moved the conflicting file away.
                 exit: match error.kind() {
                     std::io::ErrorKind::AlreadyExists => Exit::Conflict,
                     _ => Exit::Error,
@@ -393,7 +395,7 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
     Ok(())
 }
 
-/// Writes `FILE.hba`. If that file is new, it gets the same owner as `FILE`, so that PgBouncer can read it.
+/// Writes `FILE.hba`. A new `FILE.hba` gets the same owner as `FILE`, so that PgBouncer can read both files.
 fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     let path = beside(file, ".hba");
     let is_new = !path.exists();
@@ -430,8 +432,8 @@ fn authorities(serving: &[&v1::Resolution]) -> String {
     all.iter().map(|pem| format!("{pem}\n")).collect()
 }
 
-/// The name by which the registry knows a process that holds passwords. It is derived from the machine and from
-/// `place`, a file or an address, so a restarted process keeps its name.
+/// Returns the name under which the registry tracks a process that holds passwords. The name is derived from the
+/// machine and from `place`, which is a file's path or an address. A restarted process therefore keeps its name.
 pub(crate) fn instance(kind: &str, place: &str) -> String {
     let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());

@@ -18,11 +18,11 @@ use crate::files;
 use crate::output::{self, Page, Show};
 use crate::session::Session;
 
-/// The text in the bundle that lists what it omits.
+/// The section of the bundle's manifest that lists the omitted data.
 const LEFT_OUT: &str = "\
 Left out on purpose:
   keys, certificates, tokens, passwords, encrypted secrets
-  tenants: their names, domains, databases and credentials (their number is in status.json)
+  tenants: their names, domains, databases and credentials (status.json has the number of tenants)
   operations, and the audit log (`reeve audit export` gives it to an auditor)
   the nodes' logs, which are on their machines
 The bundle does include the addresses of nodes and of PostgreSQL instances.
@@ -94,7 +94,8 @@ fn is_bundle(content: &[u8]) -> bool {
     first.is_some_and(|entry| *entry.path_bytes() == *b"reeve/MANIFEST.txt")
 }
 
-/// Collects each part independently, because a bundle is most needed when something is broken.
+/// Collects the bundle's parts. A part that fails does not stop the other parts, because a bundle is most needed when
+/// something is broken.
 async fn parts(session: &Session) -> Vec<Part> {
     let picture = check::fetch_view(session).await;
     let (status, checked) = match &picture {

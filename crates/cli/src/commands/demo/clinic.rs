@@ -51,7 +51,8 @@ pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &R
     Ok(())
 }
 
-/// Records a visit, and checks that the hospital's latest visits include it and all belong to that hospital.
+/// Records a visit, then reads the hospital's latest visits. Checks that the list includes the new visit, and that
+/// every visit in the list belongs to this hospital.
 async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     let number = format!("{}-W{n:05}", hospital.mark());
     clinic.add_visit(&hospital.domain, &number).await?;
@@ -59,7 +60,7 @@ async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
     // Other tasks also write to this database, so check only that every row has this hospital's prefix.
     let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
-    ensure!(foreign.is_none(), "{} shows {foreign:?}", hospital.slug);
-    ensure!(latest.contains(&number), "{} has not seen {number}", hospital.slug);
+    ensure!(foreign.is_none(), "{} shows another hospital's visit: {foreign:?}", hospital.slug);
+    ensure!(latest.contains(&number), "the latest visits of {} do not include {number}", hospital.slug);
     Ok(())
 }

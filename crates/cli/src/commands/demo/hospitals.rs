@@ -11,7 +11,8 @@ use reeve_local::tenants;
 
 use super::progress::ProgressDisplay;
 
-/// The example schema takes about a second. The margin is for a large schema on a busy machine.
+/// How long an onboarding may take. With the example schema it takes about a second, but a large schema on a busy
+/// machine needs much longer.
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const NAMES: [&str; 12] = [
     "cho-ray",
@@ -34,7 +35,7 @@ pub struct Hospital {
     pub slug: String,
     pub domain: String,
     pub region: String,
-    /// Its tenant's id, which is also its database's name. Empty until its onboarding starts.
+    /// The hospital's tenant id, which is also the name of its database. Empty until the onboarding starts.
     pub tenant: String,
 }
 

@@ -7,7 +7,8 @@
 //! With `--schema`, the stage `tables` replaces `patients` and `clinic`. The stages `rollout`, `restore`, `billing`
 //! and `moving` are skipped.
 //!
-//! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
+//! The demo needs no input. Each stage checks one property. If a check fails, the demo stops with a message. The demo
+//! never leaves a process running.
 
 mod clinic;
 pub mod hospitals;
@@ -32,10 +33,12 @@ use crate::failure::Failure;
 /// Options of the demonstration.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Onboard the hospitals from your migration folder, and skip what needs the example's tables
+    /// Onboard the hospitals with the schema in your migration folder
+    ///
+    /// The demo then skips the stages that need the example's tables.
     #[arg(long, value_parser = schemas::parse, conflicts_with_all = ["patients", "clinic"], value_name = "[NAME=]DIR")]
     pub schema: Option<SchemaArg>,
-    /// How to read that schema.
+    /// Options for reading the `--schema` folder.
     #[command(flatten)]
     pub folder: FolderArgs,
     /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
@@ -51,7 +54,7 @@ pub struct Args {
 
 const HOSPITALS: usize = 8;
 
-/// What all stages share.
+/// The state that all stages share.
 struct Demo {
     fleet: Fleet,
     /// The client that an application serving all hospitals would use.

@@ -1,4 +1,5 @@
-//! Writes patients and encounters for all hospitals concurrently, through the client, by domain name.
+//! Writes patients and encounters for all hospitals concurrently. The client finds each hospital's database by the
+//! hospital's domain name.
 
 use std::time::Instant;
 
@@ -29,7 +30,7 @@ impl Demo {
     }
 }
 
-/// The pool of a hospital, found by its domain as an application would.
+/// Returns a hospital's connection pool. Resolves the hospital by its domain, as an application would.
 pub(super) async fn pool(service: &Fleet, hospital: &Hospital) -> Result<PgPool> {
     let resolution = service.resolve(&Selector::domain(&hospital.domain)?).await;
     let resolution = resolution.with_context(|| format!("resolving {}", hospital.domain))?;

@@ -1,4 +1,4 @@
-//! Progress lines: updated in place on a terminal, printed once elsewhere.
+//! Progress lines. On a terminal, each line is updated in place. Otherwise, it is printed once, when its task ends.
 
 use std::time::Duration;
 

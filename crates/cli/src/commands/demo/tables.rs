@@ -1,4 +1,5 @@
-//! Lists the tables that a user's own schema gave each hospital, through the hospital's own login.
+//! Lists the tables that the user's schema (`--schema`) created in each hospital's database. Each query uses the
+//! hospital's own login.
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;

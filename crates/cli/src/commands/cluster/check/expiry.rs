@@ -13,7 +13,7 @@ use crate::session::Session;
 
 const RUNBOOK: &str = "docs/runbooks/CertExpires.md";
 
-/// The newest certificate of a principal that is not revoked.
+/// A principal's newest certificate. Revoked principals are left out.
 #[derive(Clone, Debug)]
 pub struct Holder {
     pub id: String,
@@ -29,7 +29,7 @@ pub enum Kind {
     Principal(v1::Role),
 }
 
-/// The caller's own certificate, and all other principals' if the caller may list principals.
+/// Returns the caller's own certificate. If the caller may list principals, also returns their certificates.
 pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     let own = Holder::own(&session.endpoints()?.1);
     let mut holders: Vec<Holder> = is_enrolled(&own.id).then_some(own).into_iter().collect();
@@ -77,8 +77,8 @@ impl Holder {
         })
     }
 
-    /// Whether less than a quarter of the lifetime is left. Certificates are renewed at half of their lifetime, so
-    /// renewal is then overdue.
+    /// Whether less than a quarter of the certificate's lifetime is left. A certificate is normally renewed halfway
+    /// through its lifetime, so `true` means that renewal is overdue.
     fn is_due(&self, now: SystemTime) -> bool {
         now + self.expires.duration_since(self.issued).unwrap_or(Duration::ZERO) / 4 > self.expires
     }
@@ -123,12 +123,13 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
         return (Level::Warning, "it could not be renewed, and `reeve whoami` says why");
     };
     match (role, has_expired) {
-        (Agent, false) => {
-            (Level::Warning, "PostgreSQL's certificate expires with it: start the agent, or read its log")
-        }
+        (Agent, false) => (
+            Level::Warning,
+            "PostgreSQL's certificate expires at the same time: start the agent, or read its log",
+        ),
         (Agent, true) => (
             Level::Failure,
-            "PostgreSQL's certificate expired with it: join the agent again with a new token",
+            "PostgreSQL's certificate has expired too: join the agent again with a new token",
         ),
         (Service, false) => (Level::Warning, "start the service, or read its log"),
         (Admin, false) if !has_admin => (
@@ -139,7 +140,7 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
             (Level::Warning, "if no admin has access, use `reeve-registry admin-token`")
         }
         (_, false) => (Level::Note, "it is renewed when its holder runs any command"),
-        (_, true) => (Level::Note, "enroll it again with a new token, or revoke it"),
+        (_, true) => (Level::Note, "enroll the principal again with a new token, or revoke it"),
     }
 }
 
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_in_its_last_quarter_is_reported_with_a_level_by_role() {
+    fn the_alarm_level_of_an_expiring_certificate_depends_on_the_role() {
         use Level::{Failure, Note, Warning};
         let at = |hours: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(hours * 3_600);
         // Each certificate is valid for 100 hours, and the current time is hour 200.

@@ -41,7 +41,7 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         [only] if only.state == "unknown" => (
             Level::Note,
             "group_unchecked",
-            "was not checked: there is no recent heartbeat of its only member".to_owned(),
+            "was not checked: there is no recent heartbeat from its only member".to_owned(),
         ),
         [] | [_] => return None,
         _ if !has_leader => {
@@ -67,7 +67,8 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     })
 }
 
-/// Checks that an external group has an agent that can use its server. The provider handles failover.
+/// Checks that the acting agent of an external group can use the group's server. Standbys are not checked, because the
+/// provider that runs the server handles failover.
 fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
     let name = &agent.name;
     let (level, kind, what) = match agent.state.as_str() {
@@ -82,7 +83,7 @@ fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
         "unknown" => (
             Level::Note,
             "group_unchecked",
-            format!("was not checked: there is no recent heartbeat of {name}"),
+            format!("was not checked: there is no recent heartbeat from {name}"),
         ),
         _ => return None,
     };

@@ -17,7 +17,7 @@ use crate::output::checklist::{ChecklistItem, ticks, verdict};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Each check's description, and the kinds of alarm that fail it.
+/// Each check's description, and the kinds of alarm that are reported under that check.
 const QUESTIONS: [(&str, &[&str]); 19] = [
     ("a node answers and accepts your identity", &[]),
     ("every node answers", &["unreachable", "silent"]),
@@ -42,7 +42,8 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
         &["no_primary", "no_safe_standby", "group_unchecked"],
     ),
 ];
-/// The most attempts to catch all nodes at the same revision, which is rare while the cluster takes writes.
+/// How many times at most the nodes are polled until all report the same revision. There is a limit because their
+/// revisions rarely match while the cluster takes writes.
 const POLLS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -5,7 +5,8 @@ use serde_json::{Map, Value};
 use super::offline::JsonOutput;
 use crate::output::{Page, col, cut, pairs, table, wrap};
 
-/// Shows the counts, what was decided about each recorded subject and why, and the records that were refused.
+/// Shows the totals and two tables. The first table has the restore's decision and reasons for each subject of the
+/// records, such as a tenant. The second table lists the records that the restore refused.
 pub(super) fn page_of(merged: &JsonOutput) -> Page {
     let count = |key: &str| rows(merged, key).len().to_string();
     let mut page = pairs([

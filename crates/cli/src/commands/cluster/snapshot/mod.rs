@@ -1,7 +1,8 @@
 //! `reeve cluster snapshot` and `reeve cluster recover`: back up and restore the registry itself.
 //!
-//! Saving calls a node. The other commands work offline by running `reeve-registry snapshot …`, which is installed next
-//! to this program. The CLI itself links neither the Raft log nor the archive.
+//! Only `snapshot save` contacts a node. The other commands work offline. They run `reeve-registry snapshot …`,
+//! because the CLI does not link the code that reads the Raft log and the archive. `reeve-registry` is installed next
+//! to this program.
 
 mod merged_records;
 mod offline;

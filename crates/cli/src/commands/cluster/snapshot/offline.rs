@@ -14,7 +14,7 @@ use crate::output::{Page, Show, bytes, pairs};
 #[serde(transparent)]
 pub(super) struct JsonOutput(pub(super) Map<String, Value>);
 
-/// Runs `reeve-registry snapshot` with these arguments. `what` begins the error message if it fails.
+/// Runs `reeve-registry snapshot` with these arguments. If the command fails, the error message begins with `what`.
 pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Result<JsonOutput, Failure> {
     let what = what.into();
     let program = reeve_local::registry_program()?;

@@ -15,20 +15,21 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 /// The advice for a folder that has lost log entries.
-const OTHERS: &str =
-    "if another node's folder survived, recover from that too, and keep the result with the higher revision";
+const OTHERS: &str = "if another node's folder survived, recover from that folder too, and keep the result with the higher revision";
 
 /// Create a new cluster from a surviving node's data folder; starts nothing
 #[derive(Debug, Args)]
 #[command(
     override_usage = "reeve cluster recover [OPTIONS] --data-dir <DIR>\n       --root-key <FILE> --dir <DIR>",
-    after_help = "Examples:\n  reeve cluster recover --data-dir n2/data --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n2.example:7400 --peer n2.example:7401 --http 127.0.0.1:7403\n\nFirst make sure that every node of the old cluster is stopped and stays stopped. The survivor's entire log is applied,\nincluding entries not known to be committed, because they may have been acknowledged. Its folder is not changed."
+    after_help = "Examples:\n  reeve cluster recover --data-dir n2/data --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n2.example:7400 --peer n2.example:7401 --http 127.0.0.1:7403\n\nFirst make sure that every node of the old cluster is stopped and stays stopped. The survivor's entire log is applied.\nThat includes entries that the survivor does not know to be committed, because the leader may have acknowledged them.\nThe survivor's data folder is not changed."
 )]
 pub struct Recover {
     /// The surviving node's data folder; that node must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// CLUSTER/ID of the survivor, to confirm that its log may be truncated; prompted for on a terminal
+    /// The survivor's CLUSTER/ID, to recover even if the end of its log is lost
+    ///
+    /// On a terminal, the command prompts for this value when it is needed.
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -64,7 +65,7 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let held = output.number("rolled_back_from");
     if held > 0 {
         session.complain(&format!(
-            "{} was rolled back: its node once held the log up to entry {held}, and what is not in the folder is lost; \
+            "{} was rolled back: its node once held the log up to entry {held}, and the missing entries are lost; \
              {OTHERS}",
             args.data_dir.display()
         ));

@@ -33,7 +33,7 @@ pub struct Restore {
 /// The folder, addresses and admin of the new cluster.
 #[derive(Debug, Args)]
 pub struct NewClusterArgs {
-    /// The old cluster's root.key, its recovery key, or the file of `reeve key export`
+    /// The old cluster's root.key, its recovery key, or a file from `reeve key export`
     #[arg(long, value_name = "FILE")]
     pub root_key: PathBuf,
     /// Folder to write; must not exist yet
@@ -42,13 +42,17 @@ pub struct NewClusterArgs {
     /// The admin who gets a new certificate; all other identities keep their roles
     #[arg(long, default_value = "admin", value_name = "NAME")]
     admin: String,
-    /// Folder of files from `reeve-agent records export`; changes made after the snapshot are recovered from them
+    /// Folder of files from `reeve-agent records export`
+    ///
+    /// The restore uses these files to recover changes that were made after the snapshot.
     #[arg(long, value_name = "DIR")]
     records: Option<PathBuf>,
-    /// Address at which clients reach the first node; agents and services reconnect automatically to an address they know
+    /// Address at which clients reach the first node
+    ///
+    /// If agents and services already know this address, they reconnect automatically.
     #[arg(long, default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     api: String,
-    /// Address at which other nodes reach it
+    /// Address at which other nodes reach the first node
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
     /// Address for /livez, /readyz and /metrics
@@ -134,7 +138,7 @@ pub(super) fn from(
         session.say(&format!("{name} is the current context"));
     }
     session.say(
-        "if the key provider or the recovery key changed after the snapshot, that change may be undone; \
+        "if the key provider or the recovery key changed after the snapshot, the restore may have undone that change; \
          once the node runs, test the key in your safe with `reeve key check FILE`",
     );
     session.say(&format!("start it with: reeve-registry --config {}", config.display()));
@@ -147,7 +151,7 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let failure = Failure::usage(format!("{} already exists", path.display()), "it would be overwritten");
-    Err(failure.fix("name another path, or move it away"))
+    Err(failure.fix("name another path, or move the existing file or folder away"))
 }
 
 fn make(

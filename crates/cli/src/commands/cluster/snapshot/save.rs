@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, bytes, pairs};
 use crate::session::Session;
 
-/// The most download attempts.
+/// The maximum number of download attempts.
 /// A retry can use another node, which helps if a node has died or has a gap in its archive.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
@@ -31,7 +31,9 @@ const SUM_BLOCK_BYTES: u64 = 9 + 32;
     after_help = "Examples:\n  reeve cluster snapshot save hospital.snapshot\n  reeve cluster snapshot save hospital.snapshot --nodes n2.example:7400 -o json\n\nThe file cannot be decrypted without root.key. Keep both, in separate places."
 )]
 pub struct Save {
-    /// The file to write; it must not exist, and appears only when complete
+    /// The file to write; it must not exist yet
+    ///
+    /// The file appears only when the download is complete.
     file: PathBuf,
 }
 

@@ -7,12 +7,14 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct SourceArgs {
-    /// A file from `reeve cluster snapshot save`, or s3://bucket/prefix/NAME, or s3://bucket/prefix for the newest
-    /// backup under that prefix
+    /// A file from `reeve cluster snapshot save`, or s3://bucket/prefix/NAME
+    ///
+    /// Without NAME, s3://bucket/prefix selects the newest backup under that prefix.
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
-    /// S3 settings: a node's registry.toml, or any file with a `[backup.s3]` section; REEVE_REGISTRY_BACKUP__S3__…
-    /// variables override it
+    /// S3 settings: a node's registry.toml, or any file with a `[backup.s3]` section
+    ///
+    /// The REEVE_REGISTRY_BACKUP__S3__… environment variables override the settings in the file.
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }

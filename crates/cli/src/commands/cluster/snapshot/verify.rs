@@ -18,7 +18,7 @@ use crate::session::Session;
 pub struct Verify {
     #[command(flatten)]
     from: SourceArgs,
-    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
+    /// The cluster's root.key, its recovery key, or a file from `reeve key export`
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
 }

@@ -1,6 +1,7 @@
-//! Streams one hospital's visits to a billing service, and switches the primary over while new ones are written.
+//! Streams one hospital's visits to a billing service, and switches the primary over while new visits are written.
 //!
-//! The service is a real HTTP endpoint. What it has received is compared with the hospital's database.
+//! The service is a real HTTP endpoint. The stage compares the visits that the service received with the visits in the
+//! hospital's database.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,7 +23,7 @@ use crate::commands::demo::{Demo, Hospital, patients};
 const TABLE: &str = "public.encounter";
 /// The first patient number of this stage. Each stage uses its own range of numbers.
 const FIRST_NUMBER: usize = 8_000_000;
-/// New visits that the service receives before the switchover, and again after it.
+/// The stage waits for the service to receive this many new visits before the switchover, and as many after it.
 const VISITS_AROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -119,7 +120,7 @@ impl Demo {
     }
 }
 
-/// The ids of the visits that the service has.
+/// The ids of the visits that the billing service has received.
 fn visits(billing: &Consumer, hospital: &Hospital) -> BTreeSet<i64> {
     let received = billing.received();
     let rows = received.replicas.get(&hospital.tenant).map(|replica| replica.rows(TABLE));

@@ -1,6 +1,6 @@
 //! Gives a group two standbys, and simulates the loss of its primary's host while rows are written.
 //!
-//! The write gap and the number of lost rows come from what the writers recorded, not from Reeve.
+//! The write downtime and the number of lost rows are computed from the writers' own records, not reported by Reeve.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -96,7 +96,8 @@ impl Demo {
 }
 
 impl Writer<'_> {
-    /// Inserts rows forever. The id of a failed insert is not used again, because that row may exist after all.
+    /// Inserts rows forever. The id of a failed insert is not used again, because the row may have been committed
+    /// despite the error.
     async fn run(&self) {
         for id in 1_i64.. {
             if self.insert(id).await.is_ok() {
@@ -107,7 +108,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Inserts a row. A lost host sends no error, so the write is abandoned when the registry names another primary.
+    /// Inserts a row. A write to a lost host hangs instead of failing, so this function abandons the write as soon as
+    /// the registry reports another primary.
     async fn insert(&self, id: i64) -> Result<()> {
         let selector = Selector::domain(&self.hospital.domain)?;
         let resolution = self.service.resolve(&selector).await?;

@@ -61,7 +61,7 @@ impl Demo {
     }
 }
 
-/// What a hospital legitimately knows: its own role, password and database address.
+/// The login details that a hospital legitimately has: its own role, password and database address.
 struct TenantLogin {
     options: PgConnectOptions,
     role: String,
@@ -123,7 +123,8 @@ async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     tokio::time::timeout(TIMEOUT, connecting).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
-/// The name to print for a database: the other hospital's slug in place of its id.
+/// The name to print for a database. The other hospital's database is named by its tenant id, so the hospital's slug
+/// is printed instead.
 fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
     if database == other.tenant { &other.slug } else { database }
 }
@@ -194,7 +195,7 @@ fn refused<T>(what: &str, answer: Result<T, Status>, allowed: &[ErrorReason]) ->
     Ok(1)
 }
 
-/// The tenants of a watch's first listing.
+/// Opens a watch, and returns the ids of the tenants in its initial listing.
 async fn watched(api: &Api) -> Result<Vec<String>> {
     let mut stream = api.resolver().watch(WatchRequest::default()).await?.into_inner();
     let mut seen = Vec::new();

@@ -22,7 +22,8 @@ use crate::commands::demo::report::say;
 use crate::commands::demo::{Demo, clinic, patients};
 
 const NEWCOMERS: usize = 4;
-/// Requests to complete before the kill and again after it, so that the kill happens under load.
+/// The stage waits for this many requests before it kills the leader, and for as many afterwards. This ensures that
+/// the leader is killed under load.
 const REQUESTS_AROUND: u64 = 600;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The first patient number of this stage. Each stage uses its own range of numbers.
@@ -139,7 +140,7 @@ async fn read(pool: &PgPool, hospital: &Hospital, row: usize) -> Result<()> {
     Ok(())
 }
 
-/// A query that works with any schema.
+/// Checks that the pool connects to the hospital's own database. The query works with any schema.
 async fn check_database(pool: &PgPool, hospital: &Hospital) -> Result<()> {
     let database: String = sqlx::query_scalar("SELECT current_database()::text").fetch_one(pool).await?;
     ensure!(database == hospital.tenant, "{} was routed to database {database}", hospital.slug);
@@ -158,7 +159,7 @@ async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
     }
 }
 
-/// Waits until the registry accepts a write, by creating a join token that is never used.
+/// Waits until the registry accepts a write. The write creates a join token that is never used.
 async fn probe_writes(api: &Api) -> Result<()> {
     let order = reeve_client::v1::CreateJoinTokenRequest {
         request_id: uuid::Uuid::new_v4().to_string(),

@@ -1,6 +1,6 @@
-//! Moves a hospital to another server while its requests go on, and counts those that fail.
+//! Moves a hospital to another server while writers keep sending requests, and checks that no request fails.
 //!
-//! The failures, the slowest request and the lost rows come from what the writers recorded, not from Reeve.
+//! Failures, the slowest request and lost rows are determined from the writers' own records, not reported by Reeve.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -21,12 +21,12 @@ const TARGET_REGION: &str = "eu";
 const WRITERS: usize = 4;
 /// The first patient number of this stage. Each stage uses its own range of numbers.
 const FIRST_NUMBER: usize = 20_000_000;
-/// Requests before the move begins, and again after it has ended.
+/// The stage waits for this many requests before the move begins, and for as many after it has ended.
 const REQUESTS_AROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(40);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What the writers have recorded.
+/// The writers' statistics about their requests.
 #[derive(Default)]
 struct Requests {
     begun: Cell<usize>,

@@ -40,7 +40,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Checks that the hospital's tenant and claims are gone, and that its name can be used again.
+    /// Checks that the hospital's tenant is gone, that its domain no longer resolves, and that its name can be reused.
     async fn is_forgotten(&self, api: &Api, hospital: &Hospital) -> Result<()> {
         let request = GetTenantRequest { tenant: hospital.tenant.clone(), ..Default::default() };
         let status =
@@ -84,7 +84,8 @@ impl Demo {
     }
 }
 
-/// Lists a tenant's remaining objects in an instance, connecting as the instance's owner over its socket.
+/// Lists the tenant's databases, roles and HBA rules that remain in a PostgreSQL instance. Connects as the instance's
+/// owner, over the Unix socket.
 async fn left_in(postgres: &Postgres, tenant: &str) -> Result<String> {
     let sql = format!(
         "SELECT 'database ' || datname FROM pg_database WHERE datname = '{tenant}'

@@ -43,7 +43,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Waits for the restore window, which opens when the group's first base backup is complete.
+    /// Waits until a point-in-time restore is possible, which requires the group's first base backup to be complete.
     async fn wait_for_window(&self, hospital: &Hospital) -> Result<()> {
         until("the first base backup", TIMEOUT, async || {
             let request = ListBackupsRequest { tenant: hospital.slug.clone(), ..Default::default() };

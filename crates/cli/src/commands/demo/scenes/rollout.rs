@@ -1,4 +1,4 @@
-//! Rolls out a migration whose canary fails, and then its correction.
+//! Rolls out a migration that fails on the canary tenant, and then rolls out the corrected migration.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,7 @@ impl Demo {
         }
         let changed = self.hospitals_with_column().await?;
         ensure!(changed == total, "{changed} of {total} hospitals were migrated");
-        // The rollout also migrates the hospitals that earlier stages added, so this can exceed `total`.
+        // The rollout also migrates the hospitals that earlier stages added, so `migrated` can exceed `total`.
         let migrated: u32 = done.waves.iter().map(|wave| wave.done_count).sum();
         let failed = done.tenants.len();
         ensure!(failed == 0, "{:?}", done.tenants);
@@ -67,7 +67,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Pushes the example's folder with one more version.
+    /// Pushes the example's migration folder, with `sql` added as a new migration.
     async fn push_with(&self, sql: &str) -> Result<()> {
         let dir = self.fleet.schema_dir(self.channel())?;
         let mut folder = Folder::read(dir, &Options::default())?;
@@ -83,7 +83,7 @@ impl Demo {
         pushed.map(drop).map_err(|failure| anyhow!("{failure}"))
     }
 
-    /// Waits until the rollout stops running, and checks how it stopped.
+    /// Waits until the rollout stops running, and checks that it is then in the `expected` state.
     async fn rollout_reaches(&self, expected: State) -> Result<Rollout> {
         let rollout = until("the rollout to stop", TIMEOUT, async || {
             let request = GetRolloutRequest { rollout: self.channel().to_owned(), ..Default::default() };
@@ -96,7 +96,7 @@ impl Demo {
         Ok(rollout)
     }
 
-    /// Counts the hospitals that have the new column, through each hospital's own login.
+    /// Counts the hospitals that have the new column. Each query uses the hospital's own login.
     async fn hospitals_with_column(&self) -> Result<usize> {
         let mut count = 0;
         for hospital in &self.hospitals {

@@ -1,4 +1,5 @@
-//! Removes what development fleets have created in a user's server, and reports what killed fleets have left behind.
+//! Removes the databases and roles that `reeve dev` has created in a user's PostgreSQL server. Also reports the
+//! databases and roles that a killed run has left behind.
 
 use sqlx::PgConnection;
 
@@ -9,8 +10,10 @@ use crate::failure::Failure;
 
 const NAMES_SHOWN: usize = 5;
 
-/// Runs `reeve dev --postgres URL --clean`. A fleet that used `--persist` is removed only with `force`, because its
-/// missing folder may only have been moved.
+/// Runs `reeve dev --postgres URL --clean`.
+///
+/// A fleet that used `--persist` counts as abandoned when its folder is missing. The user may just have moved the
+/// folder, so such a fleet is removed only with `force`.
 pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
     let server = super::log_in(url).await?;
     // A killed run's agent may still be running, and would create its objects again.

@@ -24,20 +24,21 @@ use super::{Args, shutdown_signal, stage_done};
 use crate::failure::{Exit, Failure};
 use crate::files;
 
-/// The server of the external group, from before the fleet starts until after it has stopped.
+/// The external group's PostgreSQL server. This value is created before the fleet starts, and is kept until the fleet
+/// has stopped.
 pub(super) struct External {
     server: Server,
     persist: Option<PathBuf>,
 }
 
 enum Server {
-    /// `--external`.
+    /// With `--external`: a server that this command started.
     Started(Box<Provider>),
-    /// `--postgres`.
+    /// With `--postgres`: the user's own server.
     Users(Box<Borrowed>),
 }
 
-/// A user's server, and what this run needs to use it.
+/// A user's server, and the state that this run keeps while it uses that server.
 struct Borrowed {
     server: UserServer,
     major: i32,
@@ -48,7 +49,7 @@ struct Borrowed {
 }
 
 impl External {
-    /// Starts the server of `--external`, or checks that of `--postgres` without changing it.
+    /// With `--external`, starts a server. With `--postgres`, checks the user's server without changing it.
     pub(super) async fn prepare(args: &Args) -> Result<Option<External>, Failure> {
         let kept = args.persist.as_deref().map(|dir| kept_fleet(dir, args));
         let kept = kept.transpose()?.flatten();
@@ -104,7 +105,7 @@ impl External {
         added.context("starting the agent of the external group")?;
         self.keep(Some(cluster_id))?;
         stage_done("external group ready", begun.elapsed());
-        // Reeve does not archive an external server's WAL.
+        // Pass 0 for `pitr_days`, because Reeve does not archive an external server's WAL.
         fleet.add_backup_stores(0).await
     }
 
@@ -121,9 +122,11 @@ impl External {
         match &self.server {
             Server::Started(provider) => {
                 let (account, foreign) = (provider::ACCOUNT, provider::FOREIGN);
-                say!("\n  The external server stands in for a provider's:");
+                say!("\n  The external server stands in for a provider's server:");
                 say!("    The agent reaches it over TLS as `{account}`, which is not a superuser.");
-                say!("    The database `{foreign}` stands in for another team's. Reeve does not change it.");
+                say!(
+                    "    The database `{foreign}` stands in for another team's database. Reeve does not change it."
+                );
                 describe_open_databases(&[foreign, "postgres", "template1"].map(str::to_owned));
                 say!("\n  As the provider's superuser:");
                 say!("    {}", provider.postgres().psql_hint());
@@ -139,7 +142,7 @@ impl External {
             Server::Users(borrowed) => *borrowed,
         };
         if let Some(file) = &borrowed.password_file {
-            // Without --persist, the file is already gone with the fleet's folder.
+            // Ignore errors. Without --persist, the file was already deleted together with the fleet's folder.
             std::fs::remove_file(file).ok();
         }
         match (borrowed.run, &self.persist) {
@@ -174,10 +177,9 @@ impl Borrowed {
             && Objects::find(&mut session, cluster_id).await?.is_empty()
         {
             let what = format!("{} has none of this fleet's databases and roles", server.url);
-            let why = format!("the fleet in the folder of --persist last ran with {}", flag(Some(kept)));
-            return Err(
-                Failure::error(what, why).fix("name that server, or another folder to start a new fleet")
-            );
+            let why = format!("the fleet in the --persist folder last ran with {}", flag(Some(kept)));
+            return Err(Failure::error(what, why)
+                .fix("name that server, or name another folder to start a new fleet"));
         }
         cleanup::report_abandoned(&server, &mut session).await?;
         Ok(Borrowed {

@@ -1,8 +1,8 @@
 //! Finds and drops one cluster's databases and roles in a user's server.
 //!
-//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by name alone. A role
-//! belongs to the cluster if the cluster's marker role (`ctl_mark_…`) is a member of it. A database belongs to the
-//! cluster if the cluster's owner role (`ctl_owner_…`) owns it.
+//! This module identifies the cluster's objects by the same rules as the agent (`reeve_database::server::sharing`),
+//! never by name alone. A role belongs to the cluster if the cluster's marker role (`ctl_mark_…`) is a member of that
+//! role. A database belongs to the cluster if the cluster's owner role (`ctl_owner_…`) owns the database.
 
 use std::fmt;
 
@@ -24,9 +24,10 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
 const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
     WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
-/// Sorts the marker role last. It identifies the other roles, so a failed removal can be repeated while it exists.
+/// Lists the cluster's roles with the marker role last, so that the marker role is dropped last. If a removal fails
+/// halfway, the next attempt needs the marker role to find the remaining roles.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
-/// Ends the sessions of the cluster's logins, and of its agent, which may still be running a statement.
+/// Ends the sessions of the cluster's roles. Also ends the agent's sessions, which may still be running a statement.
 const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
     WHERE usesysid IN (SELECT oid FROM ours) \
     OR usename = current_user AND application_name ~ ('^reeve-\\S+ @' || (SELECT suffix FROM mark LIMIT 1))";
@@ -45,7 +46,7 @@ impl Objects {
         })
     }
 
-    /// Drops the cluster's objects, verifies that none is left, and returns what it dropped.
+    /// Drops the cluster's objects, verifies that none is left, and returns the names of the dropped objects.
     pub(super) async fn remove(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
         select(session, END_SESSIONS, cluster_id).await?;
         let found = Objects::find(session, cluster_id).await?;
@@ -53,11 +54,12 @@ impl Objects {
         for database in &found.databases {
             execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;
         }
-        // No `DROP OWNED`: objects that these roles own in the user's databases are left for the user to remove.
+        // This does not run `DROP OWNED`. If these roles own objects in the user's own databases, the user must
+        // remove those objects.
         for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
             execute(session, format!("DROP ROLE IF EXISTS {}", roles.join(", "))).await?;
         }
-        // Verify by name, because the marker role is gone.
+        // Look for leftovers by name. `Objects::find` would need the marker role, which has just been dropped.
         let left = sqlx::query_scalar(
             "SELECT name FROM (SELECT quote_ident(datname) FROM pg_database UNION SELECT quote_ident(rolname) \
              FROM pg_roles) AS present (name) WHERE name = ANY ($1)",
@@ -73,7 +75,7 @@ impl Objects {
         self.databases.is_empty() && self.roles.is_empty()
     }
 
-    /// All names, databases first. A tenant's database and its group role have the same name.
+    /// All names, databases first. A tenant's database and its group role share a name, which is listed only once.
     pub(super) fn names(&self) -> Vec<String> {
         let roles = self.roles.iter().filter(|role| !self.databases.contains(role));
         self.databases.iter().chain(roles).cloned().collect()
@@ -99,7 +101,8 @@ async fn execute(session: &mut PgConnection, statement: String) -> Result<(), Fa
     done.map(drop).map_err(failed)
 }
 
-/// Converts an error, including its detail, which names what still depends on a role.
+/// Converts an error, and keeps PostgreSQL's DETAIL field. When `DROP ROLE` fails, that field lists the objects that
+/// still depend on the role.
 fn failed(error: sqlx::Error) -> Failure {
     let cause = error.as_database_error();
     let detail = cause.and_then(|cause| cause.try_downcast_ref::<PgDatabaseError>()?.detail());

@@ -1,4 +1,5 @@
-//! Finds the password for `--postgres` where psql would: in the URL, `PGPASSWORD` or `~/.pgpass`, or by asking.
+//! Finds the password for `--postgres` as psql does. Looks in the URL, `PGPASSWORD` and `~/.pgpass`, and then prompts
+//! the user.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;

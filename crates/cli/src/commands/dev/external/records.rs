@@ -1,4 +1,4 @@
-//! Records on disk which server a development fleet uses, for the runs that come after it.
+//! Records on disk which server a development fleet uses. Later runs of `reeve dev` read these records.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ use crate::{context_file, files};
 const FORMAT: u32 = 1;
 const KEPT_FILE: &str = "external.json";
 
-/// Records how a persisted fleet was started. It is stored in the `--persist` folder.
+/// A record of how a persisted fleet was started. The record is stored in the `--persist` folder.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Kept {
     format: u32,
@@ -35,19 +35,19 @@ impl Kept {
 
     pub(super) fn save(dir: &Path, url: Option<String>, cluster_id: Option<String>) -> Result<()> {
         let kept = Kept { format: FORMAT, url, cluster_id };
-        // Use the default mode, because PostgreSQL's user must be able to traverse this folder.
+        // Create the folder with default permissions, because PostgreSQL's system user must be able to traverse it.
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         write(&dir.join(KEPT_FILE), &kept)
     }
 }
 
-/// Records a fleet that may have objects in a user's server. It is stored next to the context file, so that it outlives
-/// the fleet's folder.
+/// A record of a fleet that may have objects in a user's server. The record is stored next to the context file, so
+/// that it survives when the fleet's folder is deleted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     format: u32,
     pub cluster_id: String,
-    /// Without the password.
+    /// The server's URL, without the password.
     pub url: String,
     pub persist: Option<PathBuf>,
 }
@@ -69,7 +69,8 @@ impl LockedRun {
             persist: persist.map(std::path::absolute).transpose()?,
         };
         let path = folder()?.join(format!("{cluster_id}.json"));
-        // Lock the file before it is renamed into place, or another process could take this run for abandoned.
+        // Lock the file before renaming it into place. Otherwise another process could find the file unlocked, and
+        // conclude that this run is abandoned.
         fs::create_dir_all(folder()?)?;
         let draft = tempfile::NamedTempFile::new_in(folder()?)?;
         serde_json::to_writer_pretty(draft.as_file(), &run)?;
@@ -80,7 +81,8 @@ impl LockedRun {
         Ok(LockedRun { run, path, _lock: lock })
     }
 
-    /// The runs whose process has ended, and whose fleet has no `--persist` folder from which it could start again.
+    /// Returns the abandoned runs. A run is abandoned if its process has ended and its fleet cannot be restarted from
+    /// a `--persist` folder.
     pub(super) fn abandoned() -> Result<Vec<LockedRun>> {
         let entries = fs::read_dir(folder()?).into_iter().flatten().flatten();
         let paths = entries.map(|entry| entry.path());
@@ -88,7 +90,7 @@ impl LockedRun {
         Ok(runs.filter_map(LockedRun::if_abandoned).collect())
     }
 
-    /// Call this once the server has none of the run's objects.
+    /// Deletes the record. Call this only after all of the run's objects are gone from the server.
     pub(super) fn forget(self) -> Result<()> {
         fs::remove_file(&self.path).with_context(|| format!("removing {}", self.path.display()))
     }

@@ -15,7 +15,7 @@ use super::password;
 use super::url::{ServerUrl, needs_ca};
 use crate::failure::{Exit, Failure};
 
-/// The database in which the agent has its own sessions.
+/// The database that the agent connects to for its own sessions.
 pub(super) const DATABASE: &str = "postgres";
 const OLDEST_MAJOR: i32 = 15;
 /// The timeout is long, because some providers wake a suspended server on the first connection.
@@ -24,7 +24,8 @@ const INVALID_PASSWORD: &str = "28P01";
 
 const STATE: &str = "SELECT current_setting('server_version_num')::int / 10000, \
     pg_is_in_recovery() OR current_setting('transaction_read_only')::bool";
-/// Selects, for each privilege that the account lacks, the statement that grants it. `$1` is appended to a `GRANT`.
+/// Returns one statement for each privilege that the account lacks. Running the statement grants the privilege. `$1`
+/// is appended to each `GRANT` statement.
 const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, LATERAL (VALUES \
         ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
         ('ALTER ROLE %I INHERIT;', rolinherit), ('GRANT pg_monitor TO %I%s;', pg_has_role('pg_monitor', 'USAGE')), \
@@ -37,7 +38,7 @@ const OPEN_DATABASES: &str = "SELECT datname::text FROM pg_database \
 pub(super) struct UserServer {
     pub url: ServerUrl,
     pub password: Zeroizing<String>,
-    /// Set if the server is on this machine and no CA was named. It is then reached without TLS, at this address.
+    /// The address for connecting without TLS. Set only if the server is on this machine and the URL names no CA.
     pub plain_address: Option<SocketAddr>,
     /// Whether the server is on this machine and accepts any password.
     pub is_passwordless: bool,
@@ -139,7 +140,7 @@ impl UserServer {
             Some(_) => refused,
             None if self.url.ca_file.is_some() && (why.contains("certificate") || why.contains("TLS")) => {
                 Failure::error(format!("{} cannot be verified", self.url), why).fix(
-                    "name the CA that signed its certificate, and a host that the certificate names; \
+                    "name the CA that signed the server's certificate, and use a host name from that certificate; \
                      for a server on this machine, leave sslrootcert out",
                 )
             }

@@ -1,4 +1,4 @@
-//! Parses the value of `--postgres`. Errors never quote it, because it may hold a password.
+//! Parses the value of `--postgres`. Errors never quote the value, because it may hold a password.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ impl ServerUrl {
         };
         let host = take("host", "PGHOST").filter(|host| !host.starts_with('/'));
         let host = host.ok_or_else(|| {
-            refused("it names no host, and tenants connect over TCP")
+            refused("it names no host, but tenants must connect over TCP")
                 .fix(format!("{EXAMPLE}, for example with localhost as HOST"))
         })?;
         if host.contains(',') {
@@ -50,13 +50,13 @@ impl ServerUrl {
         let user = take("user", "PGUSER").or_else(|| variable("USER"));
         let user = user.ok_or_else(|| refused("it names no user"))?;
         if take("sslcert", "PGSSLCERT").is_some() {
-            let failure = refused("it has a client certificate, and the agent logs in with a password");
+            let failure = refused("it has a client certificate, but the agent logs in with a password");
             return Err(failure.fix("remove sslcert, or unset PGSSLCERT"));
         }
         let ca_file = take("sslrootcert", "PGSSLROOTCERT");
         let ca_file = ca_file.map(|value| ca_path(&value, &variable)).transpose()?;
         if take("sslmode", "PGSSLMODE").is_some_and(|mode| mode.starts_with("verify")) && ca_file.is_none() {
-            return Err(needs_ca("its sslmode asks to verify the server, and it names no CA"));
+            return Err(needs_ca("its sslmode asks to verify the server, but the URL names no CA"));
         }
         Ok(ServerUrl {
             host: host.trim_matches(['[', ']']).to_ascii_lowercase(),
@@ -106,7 +106,7 @@ fn malformed(error: conninfo::Error) -> Failure {
         conninfo::Error::At | conninfo::Error::Percent => failure.fix(
             "percent-encode @ / ? # and % in the password, or leave the password out to be asked for it",
         ),
-        conninfo::Error::SeveralHosts => failure.fix("name the one that accepts writes"),
+        conninfo::Error::SeveralHosts => failure.fix("name only the host that accepts writes"),
         _ => failure,
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_url_is_refused_without_any_part_of_its_password() {
+    fn the_error_for_a_bad_url_contains_no_part_of_the_password() {
         for (text, why) in [
             ("host=h password=secret", "does not begin with"),
             ("mysql://u:secret@h", "does not begin with"),

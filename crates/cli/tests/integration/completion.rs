@@ -1,6 +1,6 @@
-//! Shell completions and manual pages for every command, checked with the real shells and `man`.
+//! Checks the shell completions and manual pages of every command, using the real shells and `man`.
 //!
-//! `scripts/setup.sh test` installs them.
+//! `scripts/setup.sh test` installs the shells.
 
 use std::fs;
 use std::path::Path;
@@ -40,7 +40,7 @@ fn bash_completes_nouns_verbs_and_options() -> Result<()> {
     let script = dir.path().join("reeve");
     fs::write(&script, reeve(&["completion", "bash"])?.stdout)?;
     let read = Command::new("bash").arg("-n").arg(&script).status()?;
-    ensure!(read.success(), "bash cannot read its script");
+    ensure!(read.success(), "bash cannot parse the completion script");
     ensure!(completed(&script, &["reeve", "ten"])? == ["tenant"]);
     ensure!(completed(&script, &["reeve", "tenant", "allow"])? == ["allowlist"]);
     ensure!(completed(&script, &["reeve", "cluster", "snapshot", "ver"])? == ["verify"]);
@@ -163,14 +163,15 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
     Ok(())
 }
 
-/// Every noun and verb, as the help lists them.
+/// Returns every subcommand below the command `above`, at any depth, by parsing the output of `--help`.
 fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     let words: Vec<&str> = above.iter().map(String::as_str).chain(["--help"]).collect();
     let help = String::from_utf8(reeve(&words)?.stdout)?;
     let mut found = Vec::new();
     let listed = match help.split_once("\nCommands:\n") {
         Some((_, listed)) => listed.to_owned(),
-        // The top-level help lists the nouns in columns, so ask clap instead. A unit test checks that list.
+        // The top-level help prints the commands in columns, which this function cannot parse. Get the names from
+        // clap instead. A unit test checks the list in the top-level help.
         None if above.is_empty() => reeve_cli::app::command()
             .get_subcommands()
             .map(|noun| format!("  {}\n", noun.get_name()))
@@ -196,7 +197,7 @@ fn sane(text: &str) -> Result<()> {
     let known = ["TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP"];
     for line in text.lines().filter(|line| line.starts_with(['.', '\''])) {
         let request = line[1..].split_whitespace().next().unwrap_or_default();
-        ensure!(known.contains(&request), "an unknown request: {line}");
+        ensure!(known.contains(&request), "an unknown roff request: {line}");
     }
     for section in [".TH ", ".SH NAME", ".SH SYNOPSIS", ".SH DESCRIPTION"] {
         ensure!(text.contains(section), "{section} is missing");

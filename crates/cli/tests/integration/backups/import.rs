@@ -9,18 +9,19 @@ use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use super::fixture::{Failpoints, Hospitals, TIMEOUT, run, small_fleet};
 use super::relocate::start_move;
 
-/// The server on which the dumps are made, and to which the tenant moves.
+/// The test makes its dumps on this server, and later moves the tenant there.
 const OTHER: &str = "eu-1";
 const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/tests/dumps");
 const READ_ONLY: &str = "25006";
 const FORBIDDEN: &str = "42501";
 
-/// What every dump of `source.sql` holds.
+/// Reads the data that every dump of `source.sql` contains. The result must be `EXPECTED`.
 const CONTENTS: &str = r#"SELECT concat_ws('|', (SELECT string_agg(name, ',' ORDER BY id) FROM desk.names),
     (SELECT string_agg(body, '') FROM desk."Note; 1"), lo_get(4242), length(lo_get(4000000000)),
     (SELECT last_value FROM desk.author_id_seq), (SELECT count FROM desk.census))"#;
 const EXPECTED: &str = "Jürgen,O'Brien|grün\n\\.\nDROP TABLE author;\t-- x|\\x00ff0d0a|0|2|2";
-/// Reads the time zone from the catalog, because sqlx overrides it in every session.
+/// Reads a row count, the sort order and the database's time zone. The time zone comes from the catalog, because sqlx
+/// sets its own time zone in every session.
 const PROPERTIES: &str = "SELECT concat_ws('|', (SELECT count(*) FROM author), least('Yên', 'Đá'), \
     (SELECT count(*) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
         WHERE datname = current_database() AND 'TimeZone=Asia/Ho_Chi_Minh' = ANY (setconfig)))";
@@ -139,7 +140,8 @@ async fn invalid_bytes_are_refused(app: &Hospitals<'_>) -> Result<()> {
     expect(app, "ascii", "SELECT body FROM b", "grün").await
 }
 
-/// Checks that a move refuses every kind of write, then cancels the move and checks that the writes work again.
+/// Checks that every kind of write is refused during a move. Then cancels the move and checks that the writes work
+/// again.
 async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
     let writes = [
         ("INSERT INTO author (name) VALUES ('late')", READ_ONLY),
@@ -155,8 +157,8 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ("SELECT lo_truncate(lo_open(4242, 131072), 0)", FORBIDDEN),
         ("SELECT lo_unlink(4242)", FORBIDDEN),
     ];
-    // These statements are tried without BEGIN READ WRITE. With it they would succeed, and the move would fail:
-    // see `a_sequence_used_during_a_move_stops_it`.
+    // The test runs these statements without BEGIN READ WRITE. In a READ WRITE transaction they would succeed and
+    // make the move fail. `a_sequence_used_during_a_move_stops_it` covers that case.
     let sequence_writes = [
         "SELECT nextval('author_id_seq')",
         "SELECT setval('author_id_seq', 9)",
@@ -169,7 +171,7 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
     let operation = start_move(app, "live", OTHER).await?;
     failpoints.reached().await?;
     let commit = sqlx::raw_sql("COMMIT").execute(&mut earlier).await;
-    ensure!(commit.is_err(), "a transaction from before the move committed after its dump");
+    ensure!(commit.is_err(), "a transaction that began before the move was able to commit after the dump");
 
     expect(app, "live", CONTENTS, EXPECTED).await?;
     let mut frozen = session(app, "live").await?;
@@ -216,12 +218,12 @@ async fn a_sequence_used_during_a_move_stops_it(app: &Hospitals<'_>, failpoints:
     ensure!(error.is_none(), "{error:?}");
     failpoints.release()?;
     app.undone(operation, "WRITTEN_DURING_MOVE", "desk.author_id_seq").await?;
-    // The `nextval` during the move returned 3, and that value is not handed out again.
+    // The `nextval` call during the move returned 3. The sequence must not return 3 again.
     expect(app, "live", "SELECT nextval('author_id_seq')::text", "4").await?;
     expect(app, "live", "SELECT setval('author_id_seq', 2)::text", "2").await
 }
 
-/// Runs a statement in a transaction that asks for READ WRITE and is rolled back. Returns the SQLSTATE of its error.
+/// Runs a statement in a READ WRITE transaction, then rolls back. Returns the SQLSTATE if the statement failed.
 async fn attempt(session: &mut PgConnection, write: &str) -> Result<Option<String>> {
     let sql = AssertSqlSafe(format!("BEGIN READ WRITE; {write}"));
     let result = sqlx::raw_sql(sql).execute(&mut *session).await;

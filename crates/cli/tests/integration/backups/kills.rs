@@ -1,4 +1,4 @@
-//! A backup and a restore finish when the agent, PostgreSQL or the registry's leader is killed in the middle.
+//! Checks that backups and restores finish even if the agent, PostgreSQL or the registry's leader is killed midway.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
@@ -71,7 +71,7 @@ async fn back_up_and_restore(
     app.expect("restore discard hue --confirm hue", 0, &[]).map(drop)
 }
 
-/// The backup is blocked on a table lock, so it is certain to be running at the kill.
+/// Kills PostgreSQL during a dump. A table lock blocks the dump, so the dump cannot finish before the kill.
 async fn during_the_dump(app: &Hospitals<'_>) -> Result<()> {
     let before = app.digest("hue").await?;
     let mut blocker = app.pool("hue").await?.begin().await?;

@@ -1,4 +1,4 @@
-//! A tenant with 2,000 tables, as an ERP or a hospital system has, is backed up, restored, checked and masked.
+//! Backs up, restores, checks and masks a tenant with 2,000 tables, the size of an ERP or a hospital system.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::migrations::fixture::Channel;
 const TABLES: usize = 2_000;
 /// Takes 130,000 locks, five times as many as the migration holds.
 const TAKE_LOCKS: &str = "SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 130000) n";
-/// Counts, over all tables, the rows that join to their parent and the rows that contain the name Zebulon.
+/// Returns two totals over all tables: rows that join to their parent row, and rows that contain the name Zebulon.
 const COUNTS: &str = "SELECT sum(split_part(counts, ' ', 1)::int), sum(split_part(counts, ' ', 2)::int) \
     FROM generate_series(1, 2000) n, LATERAL (SELECT (xpath('//c/text()', query_to_xml(format( \
         'SELECT count(*) || '' '' || count(*) FILTER (WHERE t::text LIKE ''%%Zebulon%%'') AS c \
@@ -43,7 +43,7 @@ fn expect(app: &Channel<'_>, command: &str, code: i32, text: &str) -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_thousand_tables_are_restored_checked_and_masked() -> Result<()> {
-    // With several nodes, the masking rules are also replicated.
+    // Use three nodes, so that the test also covers replication of the masking rules.
     let fleet = small_fleet().nodes(3).start().await?;
     fleet.add_backup_stores(0).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", &schema())]).await?;

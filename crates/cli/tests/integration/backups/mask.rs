@@ -1,4 +1,5 @@
-//! Copies a tenant with invented patients to another group with masking, then searches all files for the originals.
+//! Fills a tenant with invented patients and makes a masked copy in another group. Then searches all files for the
+//! unmasked values.
 
 use std::fs;
 use std::process::Command;
@@ -92,7 +93,8 @@ chart = { json = { name = { fake = "vi_name" }, "tests[*].code" = "keep" } }
 scan = "hash"
 "#;
 
-/// Checks that keys still join, date intervals are preserved, and derived values come from the masked rows.
+/// Checks that foreign keys still match, that the intervals between dates are preserved, and that derived values come
+/// from the masked rows.
 const FACTS: &str = "SELECT count(*), count(DISTINCT email), bool_and((v.at AT TIME ZONE 'UTC')::date - born = 1000), \
     bool_and(sort_name = lower(name) AND name IN (TABLE names) AND aliases[2] IS NULL AND sex = 'female'), \
     (SELECT count(*) FROM session), (SELECT count(*) FROM pg_largeobject_metadata), nextval('patient_id_seq') > max(id) \
@@ -148,9 +150,10 @@ impl Clinic<'_> {
         self.expect("backup policy --every off", 0, &[])?;
         self.expect(&format!("schema push app {} --large-objects", self.app.folder()), 0, &[])?;
         self.app.onboard("vn", &["hue"]).await?;
-        // The tenant stays in its group, and its copies are created in its new home region.
+        // Change the tenant's home region. The tenant stays in its group, but its copies are created in the new region.
         self.expect("tenant set hue --allow-region eu --region eu", 0, &[])?;
-        // Insert as the application, because a superuser's statements would be logged.
+        // Insert with the application's login. PostgreSQL logs a superuser's statements, which would put the unmasked
+        // values in the log.
         sqlx::raw_sql(ROWS).execute(&self.app.pool("hue").await?).await?;
         self.app.sql("hue", "REFRESH MATERIALIZED VIEW names; ANALYZE").await?;
         self.expect("backup create hue", 0, &[])
@@ -209,7 +212,7 @@ impl Clinic<'_> {
         run(target, "pg_restore", "plain", &["--exit-on-error", "--no-owner", "--jobs=2", &dump])?;
         let facts = target.ask("plain", FACTS).await?;
         ensure!(facts == EXPECTED, "{facts}");
-        // The same key gives the same values.
+        // The copy and the export were masked with the same key, so they must contain the same values.
         self.app.expect_sql("test", DIGEST, &target.ask("plain", DIGEST).await?).await?;
         target.ask("postgres", "DROP DATABASE plain WITH (FORCE)").await.map(drop)
     }
@@ -268,8 +271,9 @@ impl Clinic<'_> {
     }
 }
 
-/// Searches every file of the fleet: the target's tables, WAL and temporary files, the registry's data, the store, and
-/// all logs. Only the source's tables and WAL may contain the unmasked values.
+/// Searches every file of the fleet for the unmasked values. Only the source server's tables and WAL may contain them.
+/// The search includes the target server's tables, WAL and temporary files, as well as the registry's data, the backup
+/// store and all logs.
 async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
     let (source, target) = (fleet.postgres(GROUP)?, fleet.postgres(TARGET)?);
     target.ask("postgres", "CHECKPOINT").await?;
@@ -291,7 +295,7 @@ async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// The rows of the tables in the schema `public`.
+/// Returns the rows that a dump contains for the tables in the schema `public`.
 fn rows_in_dump(dump: &str) -> Result<Vec<String>> {
     let mut pg_restore = Command::new("pg_restore");
     pg_restore.args(["--file=-", "--data-only", "--schema=public", dump]);

@@ -1,4 +1,4 @@
-//! A host that has not mounted a folder store writes nothing to the empty mount point.
+//! Checks that a host writes nothing to the empty mount point when a backup store's file system is not mounted.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use reeve_local::Fleet;
 use super::fixture::{Hospitals, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()> {
+async fn nothing_is_written_to_the_mount_point_of_an_unmounted_store() -> Result<()> {
     let fleet = small_fleet().start().await?;
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
@@ -28,7 +28,7 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     store.end()?;
     app.open_window("hue").await?;
 
-    // This store has WAL and no backup yet.
+    // Repeat with a second store, which contains WAL but no backup yet.
     let second = fleet.backup_dir("second");
     fs::create_dir(&second)?;
     app.expect(&add("second"), 0, &[])?;
@@ -44,7 +44,8 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     fleet.shutdown().await
 }
 
-/// Replaces a store with an empty mount point. As after a lazy unmount, open files and directories keep working.
+/// Simulates a lazy unmount by replacing a store with an empty directory. Files and directories that are already open
+/// keep working.
 pub struct Unmounted {
     mount_point: PathBuf,
     contents: PathBuf,
@@ -58,7 +59,7 @@ impl Unmounted {
         Ok(Unmounted { mount_point, contents })
     }
 
-    /// Fails if anything was written to the mount point.
+    /// Puts the store back. Fails if anything was written to the mount point in the meantime.
     pub fn end(self) -> Result<()> {
         let written: Vec<_> = fs::read_dir(&self.mount_point)?.collect();
         ensure!(written.is_empty(), "the mount point has {written:?}");

@@ -1,4 +1,4 @@
-//! Restores to a point in time, and recovers a lost group, with real pgBackRest.
+//! Uses real pgBackRest to restore a tenant to a point in time and to recover a lost group.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::{self, Operation, restore_source};
@@ -39,11 +39,12 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     drop(neighbour);
     app.expect_digest("vinh", &neighbours).await?;
 
-    // `vinh` is in the base backup, and has had no write since `idle`.
+    // Unlike `hue`, `vinh` is in the base backup. Nothing has written to `vinh` since the time `idle`.
     app.expect(&format!("restore vinh --time {idle} --as vinh-copy"), 0, &[])?;
     app.expect_digest("vinh-copy", &neighbours).await?;
 
-    // No tenant commits after the time `quiet`, so recovery finds no later tenant commit at which to stop.
+    // Recovery normally stops at the first commit after the target time. The restore must also work for the time
+    // `quiet`, after which no tenant has committed anything.
     let database = app.database("hue")?;
     let unlogged = format!("SET ROLE {database}_ddl; CREATE UNLOGGED TABLE ward.draft (id serial)");
     app.as_superuser(&database, &unlogged).await?;
@@ -82,7 +83,7 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
         app.admit(slug, 7).await?;
         expected.push((slug, app.digest(slug).await?));
     }
-    // Without a forced WAL switch, these commits still reach the archive within about a minute.
+    // The test does not force a WAL switch. These commits must reach the archive anyway, within about a minute.
     let segment =
         app.as_superuser("postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn() - 50)").await?;
     app.wait_archived(&segment).await?;

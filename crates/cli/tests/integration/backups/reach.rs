@@ -1,4 +1,4 @@
-//! Tests which times can be restored after a clock jump, a key change, lost files and a lost group.
+//! Tests point-in-time restores after a clock jump, a key change, the loss of files, and the loss of a group.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -51,7 +51,8 @@ async fn a_restore_across_a_clock_jump_loses_no_row_and_warns() -> Result<()> {
     let database = app.database("hue")?;
     ensure!(ask(&restored, &database, PATIENTS)? == "107", "{restored}");
 
-    // If the clock jumps ahead and stays there, commit times remain in order. Only the agent can notice that jump.
+    // If the clock jumps ahead and stays there, the commit times remain in order and do not reveal the jump. Only the
+    // agent can notice such a jump.
     let (_, before) = moment(&app).await?;
     let log = fleet.agent(GROUP)?.log().to_owned();
     let noticed = || fs::read_to_string(&log).map(|log| log.matches("clock has jumped").count());
@@ -97,7 +98,7 @@ async fn the_restore_window_survives_lost_archiver_files_and_a_key_rotation() ->
                 Ok((fs::read(&path)? == intact).then_some(()))
             })
             .await?;
-            // The switch wakes PostgreSQL's archiver.
+            // Switch to a new WAL segment again, to wake PostgreSQL's archiver.
             switch_wal(&app).await?;
             app.wait_archived(&segment).await?;
             let stored = files_below(&fleet.backup_dir("vn"))?;
@@ -123,7 +124,7 @@ async fn the_restore_window_survives_lost_archiver_files_and_a_key_rotation() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_reaches() -> Result<()> {
+async fn a_group_lost_after_a_switchover_can_be_recovered_only_to_an_archived_time() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).members(2).start().await?;
     let app = Hospitals::new(&fleet, &[]).await?;
     fleet.add_backup_stores(7).await?;

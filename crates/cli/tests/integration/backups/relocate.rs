@@ -1,4 +1,4 @@
-//! Moves tenants offline between groups while they are in use.
+//! Tests offline moves between groups, while an application is using the tenant.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -53,7 +53,8 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     })
     .await?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == TARGET);
-    // The source still has the database and five roles of `local`, and the old database of `hue`, kept by the move.
+    // The source server has two databases left: the database of `local`, and the old database of `hue`, which the
+    // move keeps. The five roles belong to `local`.
     expect_left(&fleet, GROUP, "2|5").await?;
     let before = app.digest("hue").await?;
     app.expect(&format!("group drain {GROUP} --to eu"), 2, &["local", "does not allow"])?;
@@ -157,7 +158,8 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     Ok(session.close().await?)
 }
 
-/// Writes throughout `work`. Every acknowledged row must then be there once, with the id that it was given.
+/// Inserts rows for as long as `work` runs. Then checks that every acknowledged row exists exactly once, with the id
+/// that its insert returned.
 async fn under_load(app: &Hospitals<'_>, work: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     let is_over = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write(app.service.clone(), is_over.clone()));

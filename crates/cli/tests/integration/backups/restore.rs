@@ -1,4 +1,4 @@
-//! A restore replaces one tenant's database or makes a new tenant, and a deletion can be undone.
+//! Tests restoring a tenant in place, restoring it as a new tenant, and undoing a deletion.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::backup::Kind;
@@ -16,7 +16,8 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     let (before, neighbour) = (app.digest("hue").await?, app.digest("vinh").await?);
     app.expect("backup create hue", 0, &[])?;
     let backup = app.list("hue").await?.backups.pop().context("no backup")?;
-    // The rows are the patients, their visits, two notes (a policy hides one), and the migration's record.
+    // The count covers the patients, their visits, two notes and the migration's history row. One of the notes is
+    // hidden by row-level security, but must still be backed up.
     ensure!((backup.rows, backup.schema_version) == (203, 1), "{backup:?}");
     app.expect("backup ls hue", 0, &[&backup.id])?;
     app.expect("backup verify hue", 0, &[])?;
@@ -98,7 +99,7 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
 pub async fn is_usable_and_isolated(app: &Hospitals<'_>, slug: &str) -> Result<()> {
     app.expect_sql(slug, PUBLIC_CAN_CONNECT, "f").await?;
     app.expect(&format!("isolation scan {slug}"), 0, &[])?;
-    // This would collide with a restored row if a sequence had lost its value.
+    // If the restore had reset a sequence, this insert would reuse the id of a restored row and fail.
     app.admit(slug, 1).await?;
     let sealed = sqlx::query_scalar(r#"SELECT count(*) FROM "Ghi chú; ""x""" WHERE is_sealed"#);
     let sealed: i64 = sealed.fetch_one(&app.pool(slug).await?).await?;

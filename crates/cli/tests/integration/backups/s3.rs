@@ -1,4 +1,4 @@
-//! Backups in an S3 bucket, on SeaweedFS and on a server that injects faults.
+//! Tests backups to an S3 bucket, against SeaweedFS and against a test server that injects faults.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -34,7 +34,7 @@ async fn no_backup_is_lost_when_requests_to_the_bucket_fail() -> Result<()> {
         ensure!(server.failed() > failed, "{rule:?} matched no request");
     }
 
-    // A backup that cannot be verified fails, and is not listed.
+    // If a backup cannot be verified, the operation fails and the backup is not listed.
     let backups = app.list("hue").await?.backups;
     app.admit("hue", 1).await?;
     server.fail(Rule::each("GET", "/00000000", Fault::FlipAnswer { byte: 100 }));

@@ -1,4 +1,4 @@
-//! Backups, drills and expiry run by themselves.
+//! Checks that backups, restore drills and the expiry of old backups run automatically.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::until;
@@ -27,7 +27,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
         Ok((list.backups.len() >= 4).then_some(()))
     })
     .await?;
-    ensure!(app.objects(&first)?.len() == 2, "a backup expired under a hold");
+    ensure!(app.objects(&first)?.len() == 2, "a backup expired although the tenant is on legal hold");
 
     app.expect("backup policy hue --every off --drill-every off", 0, &[])?;
     app.expect("tenant unhold hue", 0, &[])?;
@@ -39,7 +39,8 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     ensure!(app.objects(&first).is_err(), "an expired backup is still in the store");
     ensure!(last[0].kept_as == "latest", "{last:?}");
 
-    // A row that breaks a constraint, as after a bug or on a bad disk, is backed up. Only a drill finds it.
+    // A bug or a bad disk can leave a row that violates a constraint. The backup still succeeds, and only a restore
+    // drill detects the violation.
     let corrupt = "SET session_replication_role = replica; INSERT INTO ward.visit VALUES (-1, current_date)";
     app.sql("hue", corrupt).await?;
     app.back_up("hue").await?;

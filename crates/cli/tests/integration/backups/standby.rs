@@ -1,4 +1,4 @@
-//! A standby takes the backup, and a restore follows a failover.
+//! Checks that backups are taken from a standby, and that a restore continues on the new primary after a failover.
 
 use std::process::Stdio;
 
@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result<()> {
+async fn a_standby_takes_the_backup_and_a_restore_survives_a_failover() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(Fleet::builder().nodes(1).members(3)).start().await?;
     fleet.add_backup_stores(0).await?;
@@ -36,7 +36,8 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     app.admit("hue", 1).await?;
     dumped_by(&app.done(app.start_backup("hue").await?).await?, "a standby")?;
 
-    // `pg_dump` reports no error for a table whose file was truncated, so the backup must detect that itself.
+    // `pg_dump` reports no error for a table whose file was truncated, so the agent must detect the missing pages
+    // itself.
     app.sql(
         "hue",
         "CREATE TABLE cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); INSERT INTO cut VALUES (1)",

@@ -19,7 +19,8 @@ async fn status_shows_what_can_be_restored_and_a_deletion_loses_nothing() -> Res
 }
 
 async fn a_backup_that_does_not_load(app: &Hospitals<'_>) -> Result<()> {
-    // A superuser adds a function that the tenant's role could not create again.
+    // Add a function that only a superuser can create. A restore runs as the tenant's role, so it will fail to
+    // recreate the function.
     let database = app.sql("hue", "SELECT current_database()").await?;
     let create = "CREATE FUNCTION public.raw(float8) RETURNS float8 LANGUAGE internal AS 'dsqrt'";
     app.as_superuser(&database, create).await?;

@@ -1,4 +1,4 @@
-//! A store is tested before it is added, and a second store receives a copy of the first.
+//! Checks that `backup store add` tests a store before adding it, and that a second store can keep a copy of the first.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -12,7 +12,7 @@ use reeve_support::s3::{Options, Server};
 use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
+async fn a_new_store_is_checked_and_its_copy_survives_the_loss_of_the_store() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let (first, copy) = (folder(&app, "first", 0o755)?, folder(&app, "copy", 0o755)?);
@@ -24,7 +24,7 @@ async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_can_be_the_copy_and_keeps_its_credentials_if_new_ones_fail() -> Result<()> {
+async fn a_bucket_works_as_a_copy_and_wrong_credentials_do_not_replace_working_ones() -> Result<()> {
     let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     fleet.add_backup_stores(7).await?;
@@ -56,8 +56,8 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
         (format!("{} --copy-of vn", app.file("alias")), "the same place as store vn"),
         (format!("s3://backups/vn {}", bucket_flags(app, &careless)?), "ignores conditional writes"),
         (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
-        // Either kind of agent fails here. If it runs as root, it can write, but PostgreSQL's user cannot enter
-        // the folder. Otherwise the agent itself cannot write.
+        // This case fails whether or not the agent runs as root. As root, the agent can write to the folder, but
+        // PostgreSQL's user cannot enter it. As any other user, the agent itself cannot write.
         (folder(app, "closed", 0o500)?.display().to_string(), "Permission denied"),
     ];
     for (store, why) in cases {
@@ -65,14 +65,15 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
     }
     let stores = stores(app).await?;
     ensure!(stores.len() == 1 && stores[0].current, "{stores:?}");
-    until("the store checks' files to be deleted", TIMEOUT, async || {
+    until("the deletion of the test files from the store", TIMEOUT, async || {
         let is_test = |file: &PathBuf| file.to_string_lossy().contains("/check-");
         Ok((!files_below(first)?.iter().any(is_test)).then_some(()))
     })
     .await
 }
 
-/// `target` is how `store add` names the copy, and `copy` is where its files are.
+/// Adds a second store as a copy of `first`, and checks that restores still work after `first` is lost. `target` is
+/// the copy's location as passed to `store add`. `copy` is the folder that contains the copy's files.
 async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str, copy: &Path) -> Result<()> {
     let expired = app.back_up("hue").await?;
     app.expect(&format!("backup store add {target} --region vn --name far --copy-of vn"), 0, &["passed"])?;
@@ -81,7 +82,7 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
         pgbackrest(app, "copy-to", "info").await.map(|info| info.contains("full backup").then_some(()))
     })
     .await?;
-    // Take a base backup by hand, because the agent's next one is a day away.
+    // Take a base backup by hand, because the agent will not take another until a day later.
     pgbackrest(app, "archive", "backup --type=diff --exclude=log/ --exclude=reeve_server.key").await?;
     app.admit("hue", 1).await?;
     let (backed_up, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
@@ -103,7 +104,7 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
     ensure!(holds(&expired.id)?);
     app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
     until("expiry", TIMEOUT, async || Ok((app.list("hue").await?.backups.len() == 1).then_some(()))).await?;
-    ensure!(!holds(&expired.id)?, "expiry did not reach the copy");
+    ensure!(!holds(&expired.id)?, "the expired backup is still in the copy");
     app.expect("backup policy hue --daily 7", 0, &[])?;
 
     let before = files_below(copy)?;
@@ -142,8 +143,8 @@ fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the flags that name the bucket.
-/// They use `localhost`, because pgBackRest before 2.53 cannot verify a certificate for an IP address.
+/// Returns the flags for connecting to the bucket. The endpoint uses `localhost`, because pgBackRest before 2.53
+/// cannot verify a certificate for an IP address.
 fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
     let flags = super::s3::flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     Ok(format!("{flags} --ca-file {}", server.ca_file().display()))

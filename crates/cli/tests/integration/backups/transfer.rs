@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use super::fixture::{Hospitals, NAME, run};
 use super::restore::is_usable_and_isolated;
 
-/// A server without tenants, which the dumps come from.
+/// The server on which the test makes its dumps. It has no tenants.
 const SOURCE: &str = "eu-1";
 
-/// Runs on the fleet of the import test, while `hue` is its only tenant.
+/// Tests export and import. The test in `import.rs` calls this function while `hue` is the fleet's only tenant.
 pub(super) async fn databases_are_exported_and_imported(app: &Hospitals<'_>) -> Result<()> {
     round_trip(app).await.context("export and import")?;
     from_another_server(app).await.context("a live database")?;
@@ -38,7 +38,7 @@ async fn round_trip(app: &Hospitals<'_>) -> Result<()> {
     is_usable_and_isolated(app, "vinh").await
 }
 
-/// Imports a database whose objects belong to a superuser, and which has no migration history.
+/// Imports a live database that has no migration history. Its objects belong to a superuser.
 async fn from_another_server(app: &Hospitals<'_>) -> Result<()> {
     let source = app.fleet.postgres(SOURCE)?;
     source.ask("postgres", "CREATE DATABASE legacy").await?;
@@ -70,7 +70,8 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
     app.expect(&command, 2, &["line 2", "psql commands"])?;
 
     let source = app.fleet.postgres(SOURCE)?;
-    // The constraint runs the statement only while the row is being loaded, never in the source.
+    // Builds a table whose CHECK constraint runs `statement` when the import loads the row. In the source database,
+    // the constraint does nothing.
     let while_loading = |statement: &str| {
         format!(
             "CREATE FUNCTION f() RETURNS boolean LANGUAGE plpgsql AS $f$ BEGIN \

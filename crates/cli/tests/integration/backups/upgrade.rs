@@ -11,8 +11,9 @@ use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 const TARGET: &str = "eu-1";
 const UPGRADE: &str = "group upgrade vn-1 --to eu-1";
 
-/// Covers what changed since PostgreSQL 15: `system_user` is reserved since 16, and partitions inherit identity columns
-/// since 17. It also has `regclass` and `regconfig` values, which a dump quotes.
+/// Creates tables that are affected by changes after PostgreSQL 15. Version 16 made `system_user` a reserved word, and
+/// version 17 made partitions inherit identity columns. One table also has `regclass` and `regconfig` values, which a
+/// dump quotes.
 const CHANGED_SINCE_15: &str = "CREATE TABLE account (\"system_user\" boolean CHECK (\"system_user\"), t regclass, c regconfig); \
     INSERT INTO account VALUES (true, 'patient', 'english'); \
     CREATE TABLE event (id bigint GENERATED ALWAYS AS IDENTITY, day int) PARTITION BY RANGE (day); \
@@ -57,7 +58,7 @@ async fn from_15_to_18_and_back() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Leaves vinh on the target, and hue back on the source.
+/// Moves `hue` and `vinh` to the target group with `group upgrade`, then moves `hue` back to the source group.
 async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     let app = Hospitals::new(fleet, &[]).await?;
     fleet.add_backup_stores(0).await?;
@@ -79,7 +80,8 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     })
     .await?;
 
-    // A row violates a constraint that was never checked against it. Only loading the dump reveals that.
+    // Mark a constraint as validated although existing rows violate it. The violation only shows when the dump is
+    // loaded.
     let broken = "ALTER TABLE patient ADD CONSTRAINT few CHECK (id < 50) NOT VALID; \
         UPDATE pg_constraint SET convalidated = true WHERE conname = 'few'";
     app.as_superuser(&id, broken).await?;

@@ -1,4 +1,5 @@
-//! Point-in-time recovery across a failover, and with a store, a segment or a pgBackRest that fails.
+//! Tests point-in-time recovery under faults: a failover, a store outage, a missing WAL segment, a full disk and an
+//! outdated pgBackRest.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -16,14 +17,14 @@ use super::point_in_time::restore;
 use super::whole_server::{PATIENTS, ask, open_folder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn times_on_both_sides_of_a_failover_are_restored() -> Result<()> {
+async fn a_tenant_can_be_restored_to_times_before_and_after_a_failover() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(3).start().await?;
     fleet.add_backup_stores(7).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let start = app.open_window("hue").await?.ranges[0].start_time;
     let primary = fleet.wait_replicated(GROUP).await?;
 
-    // The primary is lost with segments that it has not archived.
+    // Make the store unreachable, so that the primary still has unarchived WAL segments when its host is lost.
     let store = Outage::begin(&fleet)?;
     let mut moments = vec![moment(&app).await?];
     switch_wal(&app).await?;
@@ -86,8 +87,8 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
     let window = app.open_window("hue").await?;
     ensure!(window.ranges.len() == 1 && window.ranges[0].start_time == start, "{window:?}");
 
-    // Imitate release 0.2, whose archive lacks a timeline's history file if that timeline's primary never
-    // reached the store.
+    // Remove a timeline's history file, to imitate an archive from release 0.2. In that release, the file was never
+    // archived if the store was unreachable for as long as that timeline lasted.
     let files = files_below(&repository(&fleet)?)?;
     let history = files.iter().find(|file| file.ends_with("00000002.history"));
     fs::remove_file(history.context("the second timeline has no history file")?)?;
@@ -131,7 +132,7 @@ async fn a_store_outage_loses_no_wal_and_a_missing_segment_raises_an_alert() -> 
     switch_wal(&app).await?;
     app.open_window("hue").await?;
 
-    // The agent dies while its scratch server runs.
+    // Kill the agent during a restore, while its scratch server is running.
     failpoints.set("take_backup forward midway")?;
     let operation = app.start_restore_to("hue", &time).await?;
     failpoints.reached().await?;
@@ -175,7 +176,7 @@ async fn a_store_outage_loses_no_wal_and_a_missing_segment_raises_an_alert() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unmounts_during_writes_and_before_a_new_wal_key_leave_no_gap() -> Result<()> {
+async fn unmounting_the_store_during_writes_or_a_wal_key_rotation_leaves_no_gap() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     app.add_scans("hue", 40).await?;
@@ -200,7 +201,7 @@ async fn unmounts_during_writes_and_before_a_new_wal_key_leave_no_gap() -> Resul
     switch_wal(&app).await?;
     app.open_window("hue").await?;
 
-    // Each round unmounts at another moment of an `archive-push`.
+    // Each round unmounts the store at a different moment during pgBackRest's `archive-push`.
     for round in 0..12 {
         app.wait_archived(&switch_wal(&app).await?).await?;
         switch_wal(&app).await?;
@@ -273,7 +274,8 @@ async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_dropped() -
     }
     let began = std::time::Instant::now();
     alert(&app, "WalArchiveStalled").await?;
-    // An alert this early must come from the WAL backlog. The other trigger, an overdue marker commit, takes 50 s.
+    // The alert fires when WAL piles up. It also fires when a marker commit (`wal::Mark`) is not archived in time,
+    // but that takes 50 s. An alert within 30 s must therefore come from the WAL backlog.
     ensure!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
     let status = fleet.postgres(GROUP)?.data_dir().join("pg_wal/archive_status");
     ensure!(status.join(format!("{first}.ready")).exists());
@@ -287,7 +289,7 @@ async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_dropped() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Result<()> {
+async fn an_old_pgbackrest_is_reported_and_a_newer_version_archives_wal_to_a_bucket() -> Result<()> {
     let bin = tempfile::tempdir()?;
     let old = bin.path().join("pgbackrest");
     fs::write(&old, "#!/bin/sh\necho pgBackRest 2.33\n")?;
@@ -338,7 +340,7 @@ fn repository(fleet: &Fleet) -> Result<PathBuf> {
     Ok(folders.next().context("no repository")??.path())
 }
 
-/// Writes to the tenant. Returns a time after the write, and the tenant's digest at that time.
+/// Writes to the tenant `hue`. Returns a time after the write, and the tenant's digest at that time.
 pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
     app.admit("hue", 3).await?;
     Ok((app.now().await?, app.digest("hue").await?))

@@ -16,7 +16,7 @@ use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
-/// A physical restore keeps this path, whereas loading a dump would change it.
+/// Returns the path of a table's data file. A physical restore keeps the path, whereas loading a dump would change it.
 const FILE: &str = "SELECT pg_relation_filepath('patient')";
 const TICKET: &str = "SELECT nextval('public.ticket')";
 pub const PATIENTS: &str = "SELECT count(*) FROM patient";
@@ -30,7 +30,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
         app.onboard_movable(slug).await?;
     }
     app.open_window("hue").await?;
-    // This happens after the base backup, so only WAL replay can restore it.
+    // Create an unlogged sequence and table. They are not in the base backup, so only WAL replay can restore them.
     let database = app.database("hue")?;
     let sequence =
         format!("SET ROLE {database}_ddl; CREATE UNLOGGED SEQUENCE ticket; CREATE UNLOGGED TABLE draft ()");
@@ -71,7 +71,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(&recover, 8, &["SERVER_NOT_EMPTY", "reports", "was not restored"])?;
     target.ask("postgres", "DROP DATABASE reports").await?;
 
-    // The command exits before anything is restored.
+    // With `--no-wait`, the command exits before anything is restored. The recovery must continue in the background.
     app.expect(&format!("{recover} --no-wait"), 0, &["is running"])?;
     let progress = format!("group progress {GROUP}");
     app.eventually(&progress, |found| found["end_time"] != "").await?;
@@ -101,8 +101,8 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(delete, 0, &["gives up late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
-    // A time after the recovery's target can still be restored from the lost group's archive, even though that
-    // group stopped reporting earlier.
+    // The group was recovered to `time`, but its old archive also covers `later`. A restore to `later` must work,
+    // even though the lost group sent its last report before `later`.
     app.expect(&format!("restore hue --time {later} --as hue-later"), 0, &[])?;
     app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;
@@ -201,7 +201,8 @@ pub fn open_folder() -> Result<TempDir> {
     Ok(folder)
 }
 
-/// Runs a query on the stopped server that `backup restore-server` reported, and returns the first value.
+/// Runs a query in single-user mode on a restored server, and returns the first value. `restored` is the JSON output
+/// of `backup restore-server`.
 pub fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
     let path = |field: &str| restored[field].as_str().map(Path::new).context("no path");
     let owner = fs::metadata(path("data_dir")?)?;

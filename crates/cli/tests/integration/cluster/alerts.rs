@@ -11,7 +11,8 @@ use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::webhook;
 
-/// `TenantsNotReady` fires after a minute, and an alert resolves only after its cause has been gone for 30 seconds.
+/// The timeout is long because `TenantsNotReady` takes a minute to fire. In addition, an alert resolves only after its
+/// cause has been gone for 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
@@ -19,7 +20,7 @@ fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
     alerts.iter().find(|alert| alert["kind"] == kind)
 }
 
-/// Waits until the alert of this kind satisfies `holds`, and returns it.
+/// Waits until the predicate `holds` is true for the alert of this kind, and returns the alert.
 async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     until(what, TIMEOUT, async || {
         // The command fails while there is no leader.
@@ -35,8 +36,8 @@ async fn alerts_are_delivered_acknowledged_and_resolved_across_a_leader_change()
     let fleet = Fleet::builder()
         .regions(["vn"])
         .schema("ehr", SMALL_EHR)
-        // Avoid elections on a busy machine. They would delay the test, because a new leader restarts the 30 seconds
-        // that an alert needs to resolve.
+        // The `wan` profile avoids spurious elections on a busy machine. An election would delay the test, because a
+        // new leader restarts the 30-second wait before an alert resolves.
         .node_settings(toml::from_str(&format!("[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"))?)
         .agent_settings(toml::from_str("[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1")?);
     let fleet = fleet.start().await?;

@@ -35,7 +35,8 @@ async fn call(nodes: &[String], credentials: &Credentials) -> Result<()> {
     Ok(())
 }
 
-/// Calls each node and commits a transaction, all over new connections, until the first error.
+/// A background task that repeatedly calls each node and commits a transaction. It opens a new connection every time,
+/// and stops at the first error.
 struct Load {
     task: JoinHandle<Result<()>>,
     rounds: Arc<AtomicU64>,
@@ -129,15 +130,15 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     .await?;
     load.wait_progress().await?;
     load.task.abort();
-    // A certificate under the old root is refused, also from a client that trusts the new one.
+    // The nodes refuse a client certificate that chains to the old root, even if the client trusts the new root.
     let both = format!("{roots}{}", before.roots_pem());
     let old = fleet.dir().join("old-admin");
     fs::create_dir(&old)?;
     let stale = stale_admin(&fleet, &old, &both)?;
     ensure!(call(&fleet.addresses(), &stale).await.is_err(), "the old root is still trusted");
 
-    // Under the new root, nodes and agents restart from their files, and replication, enrollment and the signing of
-    // records still work.
+    // Restart the nodes and agents, so that they load the new certificates from disk. Replication, enrollment and the
+    // signing of records must still work.
     for node in fleet.nodes() {
         node.stop().await?;
         node.start()?;

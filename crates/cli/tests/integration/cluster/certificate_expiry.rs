@@ -1,4 +1,5 @@
-//! As months pass under libfaketime, users stay enrolled and a fleet that was switched off recovers.
+//! Uses libfaketime to let months pass. Checks that users stay enrolled, and that a fleet recovers from a long
+//! shutdown.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -20,7 +21,7 @@ use crate::fixtures::admin::onboard;
 use crate::fixtures::faketime::Clock;
 use crate::fixtures::guide_steps::{self, Step};
 
-/// The sections of the guides whose commands are run here.
+/// The tests in this file run the commands from these sections of the guides.
 pub const SECTIONS: [&str; 2] = [LONG_SHUTDOWN, ADMIN_ACCESS];
 const LONG_SHUTDOWN: &str = "Start a fleet after a long shutdown";
 const ADMIN_ACCESS: &str = "Recover admin access";
@@ -61,7 +62,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
             }
         }
     }
-    // Followers forward the request to the leader, so try every node.
+    // Request an admin token on every node. This also covers the followers, which forward the request to the leader.
     for node in fleet.nodes() {
         site.ok(
             &registry("admin-token --name ann --out ann.token").replace("n1", &format!("n{}", node.id()))
@@ -77,7 +78,8 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     }
     site.follow(others).await?;
 
-    // Each node has replaced its self-issued certificate, and the audit log records every recovery step.
+    // With `renew-certificate`, each node issued a certificate to itself. Check in the audit log that each node has
+    // since replaced that certificate, and that every recovery step was recorded.
     for node in fleet.nodes() {
         let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
         ensure!(issued == if node.id() == 1 { 1 } else { 2 }, "node {}: {issued}", node.id());
@@ -85,7 +87,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     ensure!(site.audited("admin.recover", "person/ann")? == 4);
     site.ok("reeve audit export audit.jsonl")?;
     site.ok("reeve audit verify audit.jsonl")?;
-    // An operation that was open during the shutdown finishes, and new ones run.
+    // The rotation that was started before the shutdown finishes, and new operations work.
     let id = rotation["id"].as_str().with_context(|| format!("no id in {rotation}"))?;
     site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
     site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
@@ -116,7 +118,8 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     }
     ensure!(site.audited("certificate.issue", "person/admin")? == 1);
 
-    // A certificate that cannot be replaced still works, and its owner is warned.
+    // Put the certificate and its key in one file, which the CLI cannot renew. The certificate must still work, and
+    // the user must get a warning.
     site.travel(29 * DAY).await?;
     let vera = site.context("vera")?;
     let both = fs::read_to_string(&vera.cert)? + &fs::read_to_string(&vera.key)?;
@@ -145,7 +148,7 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     let before = site.credentials("vera")?.serial();
     site.ok("reeve principal revoke spiffe://hospital/person/vera --confirm spiffe://hospital/person/vera")?;
     site.fails("reeve whoami --context vera", "PRINCIPAL_REVOKED")?;
-    ensure!(site.credentials("vera")?.serial() == before, "a revoked person has renewed");
+    ensure!(site.credentials("vera")?.serial() == before, "the certificate of a revoked person was renewed");
 
     fleet.node(1)?.set_env("REEVE_REGISTRY_ACCESS__PERSON_IDLE_MS", "172800000");
     site.travel(31 * DAY).await?;
@@ -209,7 +212,7 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
         let is_up = lines.any(|line| line.is_ok_and(|line| line.contains("Press Ctrl-C to stop")));
         kill_process(Pid::from_child(&dev), Signal::TERM)?;
         dev.wait()?;
-        ensure!(is_up, "the fleet did not start {ahead} s ahead");
+        ensure!(is_up, "the fleet did not start with the clock set {ahead} s ahead");
     }
     Ok(())
 }
@@ -241,7 +244,7 @@ impl<'a> Site<'a> {
         self.dir.path().join(name)
     }
 
-    /// Programs that start from now on are this many seconds ahead.
+    /// Sets the fake clock `seconds` ahead of real time. Only programs that start after this call are affected.
     fn set_clock(&mut self, seconds: u64) {
         self.env = self.clock.ahead(seconds);
         for (key, value) in &self.env {
@@ -250,7 +253,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Restarts the only node this many seconds ahead.
+    /// Restarts the cluster's only node with its clock `seconds` ahead of real time.
     async fn travel(&mut self, seconds: u64) -> Result<()> {
         let node = self.fleet.node(1)?;
         node.stop().await?;
@@ -302,7 +305,7 @@ impl<'a> Site<'a> {
         Ok(command)
     }
 
-    /// Runs a command that must succeed, and returns all that it printed.
+    /// Runs a command that must succeed, and returns its stdout and stderr.
     fn ok(&self, words: &str) -> Result<String> {
         let output = self.command(words)?.output()?;
         ensure!(output.status.success(), "{words}: {}", text(&output));
@@ -320,7 +323,7 @@ impl<'a> Site<'a> {
         Ok(serde_json::from_str(&self.ok(&format!("{words} -q -o json"))?)?)
     }
 
-    /// Runs one statement as the service `portal`, over TLS that verifies PostgreSQL's certificate.
+    /// Runs one statement as the service `portal`. The connection uses TLS and verifies PostgreSQL's certificate.
     fn psql(&self, sql: &str) -> Result<String> {
         let mut command = self.command("reeve psql cho-ray --context portal -- -XAtq -c")?;
         let output = command.arg(sql).output()?;
@@ -357,7 +360,7 @@ impl<'a> Site<'a> {
         Ok(IdentityFiles::new(context.cert, context.key, context.ca).credentials()?)
     }
 
-    /// Replaces a person's certificate with one that is valid for 8 hours, as the last release issued them.
+    /// Replaces a person's certificate with an 8-hour certificate, the kind that the last release issued.
     fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
         let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
         let root = Authority { cert_pem: read("root.crt")?, key_pem: read("root.key")?.into() };

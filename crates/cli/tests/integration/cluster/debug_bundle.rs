@@ -1,4 +1,4 @@
-//! A debug bundle holds the registry's diagnostics and no confidential data.
+//! Checks that a debug bundle contains the registry's diagnostics but no confidential data.
 
 use std::io::Read;
 use std::process::{Command, Output, Stdio};
@@ -38,7 +38,7 @@ fn unpack(bytes: &[u8]) -> Result<Vec<(String, String)>> {
     Ok(found)
 }
 
-/// Returns the middle line of a PEM body, which is enough to detect a leak.
+/// Returns the middle line of a PEM body. Searching for that one line is enough to detect a leaked key or certificate.
 fn middle(pem: &str) -> String {
     let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
     lines[lines.len() / 2].to_owned()

@@ -1,6 +1,7 @@
 //! Runs the commands of docs/guides in order, with the real programs, on one machine.
 //!
-//! Each host becomes a set of local ports, and the test starts and stops the processes in place of `systemctl`.
+//! Each host in the guides is mapped to a set of local ports. Where a guide runs `systemctl`, the test starts or stops
+//! the process itself.
 //! Commands that need root or PostgreSQL are skipped; `LEFT_OUT` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +45,7 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     operator.play("Enroll services and people", &[]).await?;
     operator.play("People's names", &[]).await?;
 
-    // Upgrade one node at a time, and the leader last.
+    // Upgrade one node at a time, ending with the leader.
     let leader = operator.status().await?["leader_id"].as_u64().context("no leader")?;
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.chain([leader]) {
@@ -73,7 +74,8 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     operator.carry_out(&[Step::on_workstation("reeve cluster check")], &[]).await?;
     operator.came_back(&before).await?;
 
-    // These sections need a clock that is two months ahead, so `certificate_expiry` runs them.
+    // Count these sections as run. They need a clock that is two months ahead, so the tests in `certificate_expiry`
+    // run them.
     operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
     ensure!(
         operator.played == guide_steps::headings(),
@@ -81,14 +83,14 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
         operator.played
     );
     let left_out: BTreeSet<_> = LEFT_OUT.iter().map(|(words, _)| *words).collect();
-    ensure!(operator.left_out == left_out, "only these were left out: {:?}", operator.left_out);
+    ensure!(operator.left_out == left_out, "only these commands were skipped: {:?}", operator.left_out);
     for (words, why) in LEFT_OUT {
         println!("left out: {words} … ({why})");
     }
     Ok(())
 }
 
-/// An operator who follows the guides. All machines share one folder.
+/// Simulates an operator who follows the guides. All simulated machines share one folder.
 struct Operator {
     dir: tempfile::TempDir,
     /// Each host's API port, peer port and HTTP port.
@@ -127,7 +129,7 @@ impl Operator {
         })
     }
 
-    /// Runs a section's commands. `renamed` lists text to replace in them, such as a host name.
+    /// Runs a section's commands. Each pair in `renamed` replaces a piece of text in the commands, such as a host name.
     async fn play(&mut self, heading: &str, renamed: &[(&str, &str)]) -> Result<()> {
         let steps = guide_steps::steps(heading)?;
         self.carry_out(&steps, renamed).await.with_context(|| format!("docs/guides, {heading}"))
@@ -168,7 +170,7 @@ impl Operator {
         let printed = stderr.lines().find_map(|line| line.strip_prefix(begins));
         match printed.filter(|_| !words.starts_with("reeve cluster init")) {
             Some(command) => {
-                let config = in_foreground(command).context("another command was printed")?;
+                let config = in_foreground(command).context("the printed command does not start a node")?;
                 self.start("n1", Some(config))
             }
             None => Ok(()),
@@ -208,7 +210,7 @@ impl Operator {
         here
     }
 
-    /// Starts a node with `config`, or with its previous configuration if that is `None`.
+    /// Starts a node with `config`. If `config` is `None`, the node uses its previous configuration.
     fn start(&mut self, machine: &str, config: Option<&str>) -> Result<()> {
         let had = self.services.get(machine).map(|service| service.config.clone());
         let config = config.map(str::to_owned).or(had).context("no node was ever started on this machine")?;
@@ -217,7 +219,8 @@ impl Operator {
         let child = Command::new(reeve_local::registry_program()?)
             .args(["--config", &config])
             .current_dir(self.dir.path())
-            // In the guides every node uses the same HTTP port on its own machine. Here each needs a different port.
+            // In the guides, all nodes use the same HTTP port. Here they share one machine, so each node needs its
+            // own port.
             .env("REEVE_REGISTRY_LISTEN__HTTP", format!("127.0.0.1:{http}"))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

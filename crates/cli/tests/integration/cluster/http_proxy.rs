@@ -1,4 +1,5 @@
-//! A node reaches S3 and its webhook through the proxy in its environment, here a real tinyproxy.
+//! Checks that a node connects to S3 and to its alert webhook through the proxy in `HTTPS_PROXY`. The test runs a real
+//! tinyproxy.
 
 use std::fs;
 use std::process::Stdio;
@@ -15,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_and_alerts_go_through_the_proxy() -> Result<()> {
     let store = Server::start(Options::default()).await?;
-    // Any HTTPS server that records its requests will do.
+    // A second fake S3 server acts as the webhook, because the test only needs an HTTPS server that records requests.
     let webhook = Server::start(Options::default()).await?;
     let folder = tempfile::tempdir()?;
     let (config, log) = (folder.path().join("tinyproxy.conf"), folder.path().join("log"));

@@ -1,4 +1,4 @@
-//! The commands that show, add and remove nodes, against real nodes.
+//! Tests the commands that show, add and remove nodes, against a real cluster.
 
 use std::io::BufRead;
 use std::process::{Child, Command, Stdio};
@@ -89,7 +89,7 @@ async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_surv
     ensure!(handed["from"] == leader && handed["to"] == transfer_target, "{handed}");
     ensure!(admin.json("status", 0)?["leader_id"] == transfer_target);
 
-    // Kill the node that is neither the former nor the new leader. The quorum then needs both of those.
+    // Kill the node that is neither the former nor the new leader. Both remaining nodes are then needed for a quorum.
     let dead = 6 - leader - transfer_target;
     let process = fleet.nodes().iter().find(|node| node.id() == dead);
     process.context("no such node")?.kill9()?;
@@ -106,7 +106,8 @@ async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_surv
     until("the killed node to count as dead", std::time::Duration::from_secs(60), async || {
         let status = admin.json("status", 0)?;
         let silent = node(&status, dead)?["last_heard_ms"].as_u64();
-        // A leader elected after the kill has never heard from the dead node, so count from the kill instead.
+        // A leader that was elected after the kill has no last contact time for the dead node. In that case, use the
+        // time since the kill.
         let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
         Ok((silent.as_secs() > 10).then_some(()))
     })
@@ -120,7 +121,7 @@ async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_surv
     Ok(())
 }
 
-/// A node that is killed when dropped.
+/// A node's process, which is killed when this value is dropped.
 struct NodeProcess(Child);
 
 impl Drop for NodeProcess {
@@ -141,7 +142,7 @@ fn say(command: &Value) -> Result<Child> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_shows_one_node_and_the_commands_that_add_node_prints_add_a_voter() -> Result<()> {
+async fn a_single_node_shows_its_status_and_gains_a_voter_through_add_node() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let home = tempfile::tempdir()?;
@@ -195,7 +196,7 @@ async fn followers_forward_leader_transfers_and_node_removals_to_the_leader() ->
         request_transfer(transfer_target, 77).await?.expect_err("a transfer to an unknown node must fail");
     ensure!(info(&refused).reason == Reason::NodeNotFound, "{refused}");
     request_transfer(dead, transfer_target).await??;
-    until("the transfer target to lead", TIMEOUT, async || {
+    until("the transfer target to become leader", TIMEOUT, async || {
         let seen = cluster_at(at(&fleet, dead)?).await?;
         Ok((seen.leader_id == transfer_target).then_some(()))
     })
@@ -206,7 +207,8 @@ async fn followers_forward_leader_transfers_and_node_removals_to_the_leader() ->
         "a transfer to the current leader changed the leader"
     );
 
-    // The leader checks the quorum, because only it knows when each node last responded.
+    // A follower must forward a removal to the leader. The quorum check depends on when each node last responded, and
+    // only the leader knows that.
     at(&fleet, dead)?.kill9()?;
     let remove = |request_id: &str, node: u64, through: u64| {
         let request_transfer = v1::RemoveNodeRequest {
@@ -248,7 +250,8 @@ async fn cluster_at(node: &reeve_local::Node) -> Result<v1::GetClusterResponse> 
     Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
-/// Expects a cluster of one node.
+/// Checks that `members -o name` prints only node ids, and that `status --watch` runs until Ctrl-C. The cluster must
+/// have exactly one node.
 fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(admin: &Admin<'_>) -> Result<()> {
     let (code, out, err) = Admin::end(admin.command("members").args(["-o", "name"]))?;
     ensure!((code, out.as_str()) == (Some(0), "1\n"), "{code:?}\n{out}\n{err}");

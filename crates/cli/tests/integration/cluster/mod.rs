@@ -1,4 +1,4 @@
-//! Tests of operating the registry cluster.
+//! Tests the administration of the registry cluster.
 
 pub(crate) mod alerts;
 pub(crate) mod ca;

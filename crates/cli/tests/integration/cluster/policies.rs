@@ -1,4 +1,5 @@
-//! A policy makes the deletion of a production tenant wait for a second person's approval, on every node.
+//! Tests a policy that requires a second person to approve the deletion of a production tenant. Every node must
+//! enforce the policy.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -80,7 +81,7 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
     as_admin("policy rm production --dry-run", 0, "would be removed")?;
     as_admin("policy rm production", 0, "was removed")?;
 
-    until("bob's refused approval to be audited", Duration::from_secs(60), async || {
+    until("the audit record of bob's refused attempt to approve", Duration::from_secs(60), async || {
         let (_, log) = admin.code_and_output("audit tail -o jsonl")?;
         let is_it = |line: &str| line.contains("call.refused") && line.contains("person/bob");
         Ok(log.lines().any(is_it).then_some(()))

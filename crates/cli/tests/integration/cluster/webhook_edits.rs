@@ -1,4 +1,4 @@
-//! A webhook reaches an HTTPS receiver that demands credentials, and is edited without losing an event.
+//! Tests a webhook whose HTTPS receiver requires credentials. Editing the webhook must not lose any event.
 
 use std::fs;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const TOKEN: &str = "s3cr3t-token";
 
-/// The requests that had the token, each with its path.
+/// The path, headers and body of each request that carried the correct bearer token.
 type Requests = Arc<Mutex<Vec<(String, HeaderMap, String)>>>;
 
 async fn receive(State(requests): State<Requests>, uri: Uri, headers: HeaderMap, body: String) -> StatusCode {
@@ -29,7 +29,7 @@ async fn receive(State(requests): State<Requests>, uri: Uri, headers: HeaderMap,
     StatusCode::OK
 }
 
-/// Waits for an event, and checks that exactly these secrets signed it.
+/// Waits for an event, and checks that it was signed with exactly the given secrets.
 async fn expect(requests: &Requests, path: &str, event_type: &str, secrets: &[&str]) -> Result<()> {
     let find = async || {
         let all = requests.lock().clone();
@@ -46,7 +46,7 @@ async fn expect(requests: &Requests, path: &str, event_type: &str, secrets: &[&s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_gets_credentials_a_new_url_and_a_new_secret_and_keeps_its_events() -> Result<()> {
+async fn no_event_is_lost_when_the_credentials_url_or_secret_of_a_webhook_change() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let (ca, requests, folder) = (Ca::new("Clinic")?, Requests::default(), tempfile::tempdir()?);

@@ -1,4 +1,5 @@
-//! Lifecycle events reach webhooks signed and in order, despite failing endpoints and leader changes.
+//! Checks that lifecycle events are signed and delivered to webhooks in order, even when endpoints fail or the leader
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,7 +20,7 @@ use tokio::net::TcpListener;
 use crate::backups::fixture::small_fleet;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
-/// Serves one path for each webhook. `hung` never responds, and `moved` redirects.
+/// An HTTP server with one path for each webhook. The path `hung` never responds, and the path `moved` redirects.
 #[derive(Clone, Default)]
 struct Receiver {
     url: String,
@@ -95,14 +96,15 @@ impl Receiver {
         self.inner.lock().refusals.clear();
     }
 
-    /// Everything that a path has accepted, including repeats.
+    /// Returns all events that were accepted at `path`, including duplicates.
     fn events(&self, path: &str) -> Vec<Value> {
         let received = self.inner.lock();
         let own = received.accepted.iter().filter(|(to, _)| to == path);
         own.map(|(_, event)| event.clone()).collect()
     }
 
-    /// Waits until a path has accepted exactly these event types for a slug or a group, in order. Repeats are ignored.
+    /// Waits until the events accepted at `path` have exactly the `expected` types, in order. Only events about the
+    /// tenant or group named by `about` count, and duplicates are ignored.
     async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
         until(&format!("the events of {about} at {path}"), TIMEOUT, async || {
             let (events, mut ids) = (self.events(path), BTreeSet::new());
@@ -200,7 +202,7 @@ async fn every_kind_of_event_arrives_despite_failing_endpoints() -> Result<()> {
     Ok(())
 }
 
-/// Puts a file in the place of each store's folder.
+/// Replaces each store's folder with a regular file, so that backups fail.
 fn break_store(fleet: &Fleet) -> Result<()> {
     for region in ["vn", "eu"] {
         let dir = fleet.backup_dir(region);
@@ -212,8 +214,8 @@ fn break_store(fleet: &Fleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
-    // Avoid elections on a busy machine. They would delay the test, because a new leader waits a minute before
-    // it commits the delivery progress.
+    // The `wan` profile avoids spurious elections on a busy machine. An election would delay the test, because a new
+    // leader waits a minute before it commits the delivery progress.
     let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
     let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
     let receiver = Receiver::start().await?;
@@ -249,7 +251,7 @@ async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> R
     fleet.lose_host(primary.name())?;
     receiver.expect("all", "vn-1", "failover").await?;
 
-    // Once the progress is committed, a new leader repeats nothing.
+    // Once the delivery progress is committed, a new leader must not send any event again.
     until("the delivery progress to be committed", TIMEOUT, async || {
         let hook = app.admin.json("webhook ls", 0)?["webhooks"][0].clone();
         let (_, records) = app.admin.code_and_output("audit tail --shard fleet --limit 100 -o wide")?;

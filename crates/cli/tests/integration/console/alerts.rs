@@ -1,4 +1,4 @@
-//! An alert links to its tenant and its runbook, and can be acknowledged, in both the CLI and the console.
+//! Tests alerts in the CLI and the console. An alert links to its tenant and its runbook, and can be acknowledged.
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Role;
@@ -14,7 +14,7 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 const MESSAGE: &str = "Tenant cho-ray has reached its quota of 12.0 MiB (warn).";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_alert_leads_to_its_fix() -> Result<()> {
+async fn an_alert_links_to_its_tenant_and_runbook_and_can_be_acknowledged() -> Result<()> {
     let (fleet, received) = start("").await?;
     let app = exceed_a_quota(&fleet).await?;
     let sent = notification(&received).await?;
@@ -52,7 +52,7 @@ async fn pages_pass_axe_and_notifications_can_omit_tenant_slugs() -> Result<()> 
     fleet.shutdown().await
 }
 
-/// A fleet with a webhook, and these further settings of `[alerts]`.
+/// Starts a fleet with an alert webhook. `settings` is added to the `[alerts]` section of the node's configuration.
 async fn start(settings: &str) -> Result<(Fleet, WebhookState)> {
     let (url, received) = webhook::listen().await?;
     let settings = toml::from_str(&format!("[alerts]\nwebhook = {url:?}\n{settings}"))?;
@@ -78,7 +78,7 @@ async fn notification(received: &WebhookState) -> Result<Value> {
     .await
 }
 
-/// Returns the alert's id.
+/// Checks that `alert ls` and `alert get` show the alert, and returns the alert's id.
 fn in_the_cli(app: &Channel<'_>) -> Result<String> {
     for filter in ["--tenant cho-ray", "--group vn-1"] {
         app.expect(&format!("alert ls {filter}"), 0, &[MESSAGE])?;

@@ -1,4 +1,5 @@
-//! Runs a script of tests/browser, which drives Chromium, and answers its requests to act on the fleet.
+//! Runs a script from tests/browser. The script drives Chromium, and sends requests to the Rust test when it needs an
+//! action on the fleet.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
-/// Each line that the script prints is a request, and gets one line as its answer.
+/// Runs `script`. Each line that the script prints is a request. The closure `answer` handles the request, and its
+/// result is written to the script's stdin as one line.
 pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let installed = Command::new(root.join("scripts/browser.sh")).output().await?;

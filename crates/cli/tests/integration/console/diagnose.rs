@@ -1,4 +1,4 @@
-//! A tenant's page shows which session blocks which, and lets an operator end the blocking one.
+//! Checks that a tenant's page shows the sessions that block others, and lets an operator end a blocking session.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ async fn a_blocked_tenant_is_found_and_freed_in_four_clicks() -> Result<()> {
     let pool = app.pool("cho-ray").await?;
     let mut idle = pool.begin().await?;
     let blocker: i32 = sqlx::query_scalar(LOCK).fetch_one(&mut *idle).await?;
-    // Both updates wait: the first for the idle transaction, and the second for the first.
+    // The first update waits for the idle transaction, and the second update waits for the first update.
     let mut waiters = vec![update(&pool), update(&pool)];
     wait_for_waiters(&app, 2).await?;
 
@@ -52,7 +52,7 @@ async fn a_blocked_tenant_is_found_and_freed_in_four_clicks() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_statement_that_was_shown_is_cancelled_and_a_silent_agent_delays_nothing() -> Result<()> {
+async fn only_the_shown_statement_is_cancelled_and_the_page_does_not_wait_for_a_hung_agent() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     let app = clinic(&fleet).await?;
     let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
@@ -62,13 +62,13 @@ async fn only_the_statement_that_was_shown_is_cancelled_and_a_silent_agent_delay
     let agent = fleet.primary("vn-1").await?;
     agent.pause();
     let silent = ["not checked vn-1: its agent does not report"];
-    until("the agent to count as silent", TIMEOUT, async || admin.sees(PAGE, 200, &silent).await.map(Some))
+    until("the missing-agent warning", TIMEOUT, async || admin.sees(PAGE, 200, &silent).await.map(Some))
         .await?;
     let asked = Instant::now();
     let page = admin.sees(PAGE, 200, &silent).await?;
     let took = asked.elapsed();
     agent.resume();
-    // Waiting for the agent would take over 3.5 s.
+    // If the page waited for the paused agent, it would take over 3.5 s to load.
     ensure!(took < Duration::from_secs(3), "{took:?}");
     ensure!(!page.contains("No session is open"), "{}", text(&page));
     drop(admin);
@@ -94,7 +94,8 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     ensure!(!page.contains("Secret"), "{}", text(&page));
     app.expect("tenant activity cho-ray", 0, &["Largest tables", "public.patient"])?;
 
-    // Submit the forms for an earlier session that had the same pid, and for an earlier statement.
+    // Submit both forms with an old start time, as if they referred to an earlier session or statement with the same
+    // pid. The console must refuse both.
     let cancel = find(&page, "href=\"([^\"]*cancel-statement[^\"]*)")?;
     let end = cancel.replace("cancel-statement", "end-session");
     for (form, field) in [(&end, "session_start"), (&cancel, "statement_start")] {
@@ -110,7 +111,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     Ok(idle.commit().await?)
 }
 
-/// Ends the session of a personal login, which is a common source of idle transactions.
+/// Ends the session of a personal login. Such sessions are a common source of idle transactions.
 async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
     let app = admin.app;
     let mut psql = app
@@ -130,12 +131,12 @@ async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
     let end = find(&page, "href=\"([^\"]*end-session[^\"]*)")?;
     admin.changes(&end, &[], "", &["idle in transaction", "_rw"]).await?;
     ensure!(tokio::time::timeout(TIMEOUT, waiter).await??? == 1);
-    // Waiting closes psql's input, which makes it exit.
+    // `wait` closes psql's stdin, so psql exits.
     psql.wait()?;
     Ok(())
 }
 
-/// A tenant with one patient.
+/// Creates the tenant `cho-ray` with one patient.
 async fn clinic(fleet: &Fleet) -> Result<Channel<'_>> {
     let app = Channel::new(fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["cho-ray"]).await?;

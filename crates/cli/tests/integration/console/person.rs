@@ -1,4 +1,4 @@
-//! A person at the console, who reads pages and goes through the steps of a change.
+//! Simulates a console user who reads pages and submits forms.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
@@ -13,7 +13,7 @@ pub struct Person<'a> {
     pub app: &'a Channel<'a>,
 }
 
-/// The text of a page's content, with single spaces.
+/// Returns a page's main content as plain text, with whitespace collapsed to single spaces.
 pub fn text(html: &str) -> String {
     let content = html.split_once("<main").map_or(html, |(_, content)| content);
     let plain = Regex::new("<[^>]*>").unwrap().replace_all(content, " ");
@@ -25,7 +25,7 @@ fn unescape(html: &str) -> String {
     entities.iter().fold(html.to_owned(), |text, (entity, plain)| text.replace(entity, plain))
 }
 
-/// What the pattern's one group matches.
+/// Searches `html` for the regex `pattern`, and returns the text of its first capture group.
 pub fn find(html: &str, pattern: &str) -> Result<String> {
     let found = Regex::new(pattern)?.captures(html);
     Ok(unescape(&found.with_context(|| format!("no {pattern} in: {}", text(html)))?[1]))
@@ -53,7 +53,7 @@ pub fn expect_texts(what: &str, html: &str, expected: &[&str]) -> Result<()> {
 }
 
 impl Person<'_> {
-    /// Reads a page, checks its status and texts, and returns its HTML.
+    /// Fetches a page and returns its HTML. The page must have this HTTP status and contain all `expected` texts.
     pub async fn sees(&self, path: &str, status: u16, expected: &[&str]) -> Result<String> {
         let response = self.console.get(path).await?;
         ensure!(response.status() == status, "{path}: {}: {}", response.status(), text(response.body()));
@@ -61,7 +61,8 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Opens and submits a form, which must be refused with this text. Returns the page with the refusal.
+    /// Opens and submits a form. The console must refuse it with an error page that contains `expected`. Returns that
+    /// page.
     pub async fn is_refused(&self, path: &str, fields: &[(&str, &str)], expected: &str) -> Result<String> {
         let hidden = hidden_fields(self.console.get(path).await?.body());
         let response = self.console.post(path, &with_hidden(fields, &hidden)).await?;
@@ -71,7 +72,7 @@ impl Person<'_> {
     }
 
     /// Opens the form for a change, reviews the change, confirms it, and waits for its operation.
-    /// Also checks that the CLI accepts the command that the review page shows. Returns the page shown at the end.
+    /// The review page shows an equivalent CLI command, which must pass a dry run. Returns the final page.
     pub async fn changes(
         &self,
         path: &str,

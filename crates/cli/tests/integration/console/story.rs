@@ -1,4 +1,5 @@
-//! The fleet of tests/browser/story.js: three registry nodes, a primary with a standby, and a WAL archive.
+//! Runs the browser test tests/browser/story.js against a fleet with three registry nodes, a primary with a standby,
+//! and a WAL archive.
 
 use anyhow::{Context, Result, bail};
 use reeve_client::grpc::Api;
@@ -47,7 +48,8 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
             "revoke" => {
                 let id = format!("spiffe://{}/person/on-call", fleet.cluster());
                 app.expect(&format!("principal revoke {id} --confirm {id}"), 0, &[])?;
-                // This read is linearizable, so the serving node has applied the revocation once it returns.
+                // Wait until the node that serves the browser has applied the revocation. This read is linearizable,
+                // so it does not return before then.
                 serving.api().access().list_principals(v1::ListPrincipalsRequest::default()).await?;
             }
             other => bail!("unknown request {other}"),
@@ -68,9 +70,10 @@ async fn password(fleet: &Fleet) -> Result<String> {
     Ok(service.resolver().get_credential(request).await?.into_inner().password)
 }
 
-/// Kills the leader, and returns its id. If the node that serves the browser leads, leadership is transferred first.
+/// Kills the leader, and returns its id. The node that serves the browser must stay up. If that node is the leader,
+/// this function first transfers leadership to another node.
 async fn kill_leader(app: &Channel<'_>, serving: &Node) -> Result<String> {
-    let leader = until("another node to lead", TIMEOUT, async || {
+    let leader = until("another node to become leader", TIMEOUT, async || {
         let leader = app.fleet.leader().await?.id();
         if leader == serving.id() {
             serving.api().cluster().transfer_leader(v1::TransferLeaderRequest::default()).await?;

@@ -1,4 +1,5 @@
-//! psql and psycopg connect by service file and through PgBouncer across a leader kill and a rotation.
+//! Checks that psql and psycopg can connect with an exported service file and through PgBouncer. Connections must keep
+//! working while the registry's leader is killed and a password is rotated.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Returns the session's user, and whether the connection uses TLS.
 const WHO: &str = "SELECT current_user || CASE WHEN ssl THEN ' by TLS' ELSE '' END \
     FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
-/// PgBouncer and PostgreSQL refuse to run as root, so a test that runs as root starts them as this user.
+/// PgBouncer and PostgreSQL refuse to run as root. If the test runs as root, it starts them as this user.
 const UNPRIVILEGED: &str = "postgres";
 
 /// A process that is killed when dropped.
@@ -44,7 +45,7 @@ enum Program {
 const PSYCOPG: &str = "import sys, psycopg\n\
     with psycopg.connect(sys.argv[1]) as session: print(session.execute(sys.argv[2]).fetchone()[0])";
 
-/// The interpreter that psycopg is installed for.
+/// Returns the path of a Python interpreter that has psycopg installed.
 fn python() -> Result<PathBuf> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/interop.sh");
     let ran = Command::new(script).stdin(Stdio::null()).output()?;
@@ -136,8 +137,8 @@ impl ExportFixture<'_> {
         Ok(text(&ran))
     }
 
-    /// Checks that a tenant's first client still connects when PgBouncer aborts its login to PostgreSQL midway.
-    /// PgBouncer does that on a reload.
+    /// On a reload, PgBouncer aborts any login to PostgreSQL that is in progress. Checks that a tenant's first client
+    /// still connects if the login that PgBouncer started for that client is aborted.
     fn survives_an_aborted_login(&self, slug: &str) -> Result<()> {
         let postmaster = self.fleet.postgres("vn-1")?.pid().and_then(Pid::from_raw);
         let postmaster = postmaster.context("PostgreSQL is down")?;
@@ -146,7 +147,7 @@ impl ExportFixture<'_> {
             let client = threads.spawn(|| self.psql(&self.through_pgbouncer(slug)));
             let abort_login = || {
                 while !self.console("SHOW SERVERS")?.contains(&format!("|{slug}|")) {
-                    ensure!(!client.is_finished(), "PgBouncer began no login");
+                    ensure!(!client.is_finished(), "PgBouncer did not start a login to PostgreSQL");
                 }
                 self.console(&format!("RECONNECT \"{slug}\""))
             };
@@ -158,7 +159,7 @@ impl ExportFixture<'_> {
         })
     }
 
-    /// Checks that, apart from `app`, only the `allowed` pairs of user and tenant can connect through PgBouncer.
+    /// Checks that PgBouncer accepts only the (user, tenant) pairs in `allowed`. The user `app` is not checked.
     fn opens_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
         for user in ["lab", "all", "cho-ray", "other"] {
             for database in ["cho-ray", "bach-mai", "pgbouncer"] {
@@ -174,8 +175,8 @@ impl ExportFixture<'_> {
         Ok(())
     }
 
-    /// Checks that `reeve` overwrites neither an edited file nor a foreign certificate, and refuses bad
-    /// `--user` values.
+    /// Checks that `reeve` does not overwrite a file that was edited by hand, or a certificate that it did not write.
+    /// Also checks that invalid `--user` values are refused.
     fn keeps_what_was_added(&self) -> Result<()> {
         for (verb, named, edited, added) in [
             ("service-file", "once.conf", "once.conf", "[mine]\nhost=db.example\n"),
@@ -203,7 +204,7 @@ impl ExportFixture<'_> {
         fs::write(&users, names.map(|name| format!("\"{name}\" \"{name}-secret\"\n")).concat())?;
         let help = text(&self.reeve("pgbouncer-ini --help").output()?);
         let retry = help.lines().find(|line| line.contains("server_login_retry ="));
-        let retry = retry.context("the help sets no server_login_retry")?.trim();
+        let retry = retry.context("the help does not show a value for server_login_retry")?.trim();
         // A pool of one connection ensures that no login to PostgreSQL is in progress when the rotation reloads
         // PgBouncer. A reload would abort such a login, and PgBouncer would refuse new clients until it retries.
         let settings = format!(
@@ -260,7 +261,7 @@ fn give_away(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The processes that hold a tenant's credential, each with the oldest version that it holds.
+/// Returns the processes that hold a tenant's credential, and the oldest credential version that each process holds.
 fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
     let seen = admin.json(&format!("secret age {slug} --clients"), 0)?;
     let clients = seen["credentials"][0]["clients"].as_array().cloned().unwrap_or_default();
@@ -277,7 +278,7 @@ async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_co
     ensure!(onboard(&fleet, "bach-mai").await?.state() == State::Done);
     let first = format!("{}_a by TLS", made.tenant_id);
 
-    // An admin may not read passwords, so no file is written, and the error names the role that may.
+    // An admin is not allowed to read passwords, so the command writes no file. The error names the required role.
     let none = tempfile::tempdir()?;
     let file = none.path().join("pg_service.conf");
     let (code, output) = admin.code_and_output(&format!("service-file {}", file.display()))?;
@@ -324,7 +325,7 @@ async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_co
     })
     .await?;
     let again = house.reeve("service-file --watch").arg(house.path("pg_service.conf")).output()?;
-    ensure!(again.status.code() == Some(4), "two processes watch one file: {}", text(&again));
+    ensure!(again.status.code() == Some(4), "a second --watch was not refused: {}", text(&again));
     let _bouncer = house.pgbouncer()?;
     until("pgbouncer", TIMEOUT, async || Ok(house.psql(&house.through_pgbouncer("cho-ray")).ok())).await?;
     let ways = ["service=cho-ray".to_owned(), house.through_pgbouncer("cho-ray")];
@@ -364,7 +365,8 @@ async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_co
         }
         let rotated = rotated?;
         ensure!(rotated["state"] == "done", "{rotated}");
-        // The rotation ended before its grace period, because both `--watch` processes acknowledged the new credential.
+        // Both `--watch` processes acknowledged the new credential, so the rotation did not have to wait for the
+        // grace period to expire.
         let steps = rotated["steps"].as_array().cloned().unwrap_or_default();
         let drained = steps.iter().find(|step| step["name"] == "drain_clients");
         let proof = drained.map(|step| step["proof"].to_string()).unwrap_or_default();
@@ -395,14 +397,15 @@ async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_co
     .await?;
     until("pgbouncer's database to be removed", TIMEOUT, async || {
         let refused = house.psql(&house.through_pgbouncer("bach-mai")).err();
-        // The tenant's HBA rules are removed too, and PgBouncer checks those before it looks up the database.
+        // The tenant's HBA rules are removed too, and PgBouncer checks HBA rules before it looks up the database. A
+        // refused connection therefore does not prove that the database entry is gone, so also check the file.
         let is_listed = fs::read_to_string(house.path("reeve.ini"))?.contains("bach-mai");
         Ok(refused.filter(|error| !is_listed && error.to_string().contains("connection to server")))
     })
     .await?;
     ensure!(house.psql("service=cho-ray")? == second);
 
-    // Without --user, each tenant admits the user that has the tenant's name.
+    // Without --user, PgBouncer lets a user connect only to the tenant of the same name.
     drop(ini);
     let rewritten = house.reeve("pgbouncer-ini").arg(house.path("reeve.ini")).output()?;
     ensure!(rewritten.status.success(), "{}", text(&rewritten));

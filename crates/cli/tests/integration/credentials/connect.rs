@@ -1,4 +1,4 @@
-//! `reeve psql`, `reeve url` and `reeve dev --schema`, against one development fleet and the real psql.
+//! Tests `reeve psql`, `reeve url` and `reeve dev --schema` with a development fleet and the real psql.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +13,7 @@ use crate::fixtures::pty::Terminal;
 
 const USES_TLS: &str = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
 
-/// A user's home folder, with a space and URL syntax in the path of the context file.
+/// A user's home folder. The path of the context file contains a space and an `&`, which must be escaped in a URL.
 struct Home(tempfile::TempDir);
 
 impl Home {
@@ -53,7 +53,7 @@ fn succeeds(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// Returns standard error.
+/// Runs a command that must exit with `code`, and returns its standard error.
 fn fails(command: &mut Command, code: i32) -> Result<String> {
     let output = command.output()?;
     let errors = String::from_utf8(output.stderr)?;
@@ -194,7 +194,7 @@ fn psql_keeps_its_input_signals_and_exit_code(home: &Home) -> Result<()> {
     let password = lines.next().context("no answer")??;
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", psql.id()))?;
     ensure!(password.len() > 16 && arguments.contains("ON_ERROR_STOP"));
-    ensure!(!arguments.contains(&password), "the password is an argument");
+    ensure!(!arguments.contains(&password), "the password appears in psql's command line");
     input.write_all(b"SELECT 1 / 0;\n")?;
     ensure!(psql.wait()?.code() == Some(3), "psql must exit with 3 when a script fails");
 
@@ -205,7 +205,7 @@ fn psql_keeps_its_input_signals_and_exit_code(home: &Home) -> Result<()> {
         "psql cho-ray -- -Atc \"SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'\"";
     let deadline = Instant::now() + Duration::from_secs(60);
     while home.ok(sleepers)? == "0" {
-        ensure!(Instant::now() < deadline, "no query: {}", terminal.text());
+        ensure!(Instant::now() < deadline, "the query did not start: {}", terminal.text());
     }
     terminal.interrupt()?;
     terminal.wait_for("canceling statement")?;
@@ -257,7 +257,8 @@ fn rotation_waits_for_neither_psql_nor_a_url(home: &Home) -> Result<()> {
 }
 
 fn an_admin_is_told_how_to_get_an_identity(home: &Home) -> Result<()> {
-    // `reeve dev` adds a `dev-sql` context with a service identity. Make a context without one, as in a real cluster.
+    // `reeve dev` pairs its `dev` context with a `dev-sql` context that has a service identity. An admin of a real
+    // cluster has no such second context. To imitate that, copy `dev` to a new name.
     let path = home.0.path().join("my config&more/config.toml");
     let mut contexts = reeve_cli::context_file::Contexts::load(&path)?;
     contexts.contexts.insert("real".to_owned(), contexts.contexts["dev"].clone());

@@ -1,4 +1,5 @@
-//! Tests Vault and KMS as key providers, including their outage and loss, and a kill at every step of a rotation.
+//! Tests Vault and KMS as key providers, including an outage of Vault and the loss of KMS. Also kills the nodes at
+//! every step of a key rotation.
 
 use std::process::Command;
 
@@ -65,7 +66,7 @@ async fn a_rotation_survives_a_kill_at_every_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
+async fn a_cluster_switches_to_vault_and_survives_a_vault_outage() -> Result<()> {
     let Some(vault) = Vault::start()? else {
         return Ok(());
     };
@@ -84,7 +85,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     );
     app.expect(&format!("{change} --key-name other"), 4, &["permission denied"])?;
 
-    // The change of provider waits for a node that is down.
+    // The change of provider cannot finish while a node is down.
     let late = fleet.node(3)?;
     late.stop().await?;
     app.expect(&format!("{change} --key-name reeve --no-wait"), 0, &["node 3 to open the new ring"])?;
@@ -210,7 +211,8 @@ async fn the_recovery_key_restores_a_cluster_after_its_node_and_kms_are_lost() -
     app.expect(&format!("{recover} {}", flags(&ring, "without-kms")?), 1, &["cannot be reached"])?;
     app.expect(&format!("{recover} {}", flags(&recovery, "survivor")?), 0, &[])?;
     app.expect(&restore_server(&archives[0], &recovery), 0, &[])?;
-    // The snapshot predates the first key change. The agent's records were exported after the last key change.
+    // The restore needs both old and new keys. The snapshot was saved before the first key change, and the agent's
+    // records were exported after the last key change.
     let restore = format!("cluster snapshot restore {old_snapshot} --records {records}");
     app.expect(&format!("{restore} {}", flags(&safe, "with-old-key")?), 1, &["or the recovery key"])?;
     let made = app.admin.json(&format!("{restore} {}", flags(&recovery, "restored")?), 0)?;
@@ -249,7 +251,7 @@ async fn the_root_key_is_rotated_on_schedule() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Saves and restores a registry snapshot, and extracts a tenant's backup. Both use the key file `key`.
+/// Saves a registry snapshot. Then uses the key file `key` to restore that snapshot and to extract a tenant's backup.
 fn read_offline(app: &Hospitals<'_>, key: &str, backup: &str, name: &str) -> Result<()> {
     let snapshot = save_snapshot(app, name)?;
     verify(app, &snapshot, key)?;

@@ -1,4 +1,5 @@
-//! Rotates keys and changes their provider on a running fleet, and reads what was stored before.
+//! Rotates keys and changes the key provider on a running fleet. Older backups, snapshots and passwords must stay
+//! readable.
 
 mod faults;
 
@@ -136,7 +137,7 @@ async fn wait_for_archives(app: &Hospitals<'_>, count: usize) -> Result<Vec<Stri
     .await
 }
 
-/// Fetches a tenant's password as a new service, which makes the registry decrypt it.
+/// Enrolls a new service and uses it to fetch a tenant's password. The request makes the registry decrypt the password.
 async fn password(fleet: &Fleet, tenant_id: &str) -> Result<String> {
     until("a password", TIMEOUT, async || {
         let service = fleet.enroll(Role::Service, &format!("s-{}", reeve_client::request_id()), &[]).await?;
@@ -151,7 +152,7 @@ fn is_complete(listed: &Value) -> bool {
     listed["waiting_for"].as_array().is_some_and(Vec::is_empty)
 }
 
-/// Fails if a file below `dir` holds the key of this key file, in hex or as bytes.
+/// Fails if any file under `dir` contains the key from `key_file`, in hex or as raw bytes.
 fn ensure_no_copy(dir: &Path, key_file: &str) -> Result<()> {
     let text = fs::read_to_string(key_file)?;
     let finder =

@@ -1,4 +1,4 @@
-//! Defines the top-level command and dispatches to the module of each noun.
+//! Defines the command line, `reeve NOUN VERB`, and dispatches to the module of each noun.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -116,7 +116,7 @@ enum TopCommand {
     Debug(commands::debug::Verb),
     /// Measure throughput and latency
     Bench(commands::bench::Bench),
-    /// Choose which cluster and identity commands use
+    /// Choose the cluster and the identity that commands use
     Context(commands::context::ContextArgs),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
@@ -137,8 +137,8 @@ enum TopCommand {
     Version,
 }
 
-/// The nouns that call a registry, and so take `--nodes ADDRESSES`. The flag cannot be global, because `dev` has
-/// its own `--nodes COUNT`.
+/// The nouns that call a registry. They take `--nodes ADDRESSES`. That flag cannot be global, because `dev` has its
+/// own `--nodes COUNT`.
 const NOUNS_WITH_NODES: &[&str] = &[
     "status",
     "key",
@@ -202,7 +202,7 @@ pub fn command() -> Command {
     crate::help::grouped(crate::args::flags::forgiving(command))
 }
 
-/// Adds `--nodes`. `augment_args` overwrites the noun's description, so this restores it.
+/// Adds `--nodes` to a noun. Also restores the noun's description, which `augment_args` overwrites.
 fn with_nodes(noun: Command) -> Command {
     let about = noun.get_about().cloned().unwrap_or_default();
     NodesArgs::augment_args(noun).about(about).long_about(None)
@@ -214,7 +214,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
         Ok(parsed) => parsed,
         Err(parse_error) => {
-            // clap chooses the stream. If that stream is closed, the write error cannot be reported.
+            // clap prints to stdout or stderr. If that write fails, there is nowhere to report the failure.
             let _ = parse_error.print();
             return if parse_error.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
         }
@@ -224,7 +224,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match &result {
         Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
-        // Ignore a failed renewal, so that only the command's error is shown.
+        // Ignore a failure to renew the user's certificate, so that only the command's error is shown.
         Err(_) => drop(session.renew().await),
     }
     match result {
@@ -264,7 +264,7 @@ fn verb(matches: &ArgMatches) -> String {
     words.join(" ")
 }
 
-/// Visits every noun and verb below a command, each with the words that lead to it.
+/// Calls `visit` for every noun and verb below `command`, and passes its path, such as `reeve tenant ls`.
 pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command)) {
     for verb in command.get_subcommands().filter(|verb| verb.get_name() != "help") {
         let path = format!("{path} {}", verb.get_name());
@@ -273,7 +273,7 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
     }
 }
 
-/// Each future is boxed, so that the optimizer does not merge all commands into one function.
+/// Runs the chosen command. Each future is boxed, so that the optimizer does not merge all commands into one function.
 fn dispatch(noun: TopCommand, session: &Session) -> LocalBoxFuture<'_, Result<(), Failure>> {
     match noun {
         TopCommand::Status(args) => Box::pin(commands::status::run(args, session)),

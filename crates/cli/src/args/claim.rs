@@ -34,7 +34,8 @@ pub fn kind(claim: &Claim) -> Kind {
 pub fn from_flags(flags: [(&str, Kind, &Vec<String>); 3]) -> Result<Vec<Claim>, Failure> {
     let mut claims = Vec::new();
     for (flag, kind, texts) in flags {
-        // Skip the empty item after a trailing comma. If all items are empty, fail: a shell variable is probably unset.
+        // Skip the empty item after a trailing comma. If all items are empty, the user probably passed an unset shell
+        // variable, so let parsing fail.
         let is_list = texts.iter().any(|text| !text.trim().is_empty());
         for text in texts.iter().map(|text| text.trim()) {
             if text.is_empty() && is_list {

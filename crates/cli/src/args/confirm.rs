@@ -1,6 +1,6 @@
 //! Asks the user to retype a name before a destructive or far-reaching change.
 //!
-//! The registry compares the name, so callers that do not use this program must confirm too.
+//! The name is sent with the request and the registry checks it, so other API clients must confirm too.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 

@@ -1,10 +1,12 @@
-//! `--accept-differences`: lets a command that loads a database go on although the copy is not exact.
+//! `--accept-differences`: lets a command continue even if the database that it loaded differs from the source.
 
 use clap::Args;
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct DifferencesArgs {
-    /// Go on although some definitions or rows do not come back the same. Run without it first, to see which
+    /// Continue even if the loaded definitions or rows differ from the source.
+    ///
+    /// Run the command without this flag first, to see the differences.
     #[arg(long)]
     pub accept_differences: bool,
 }

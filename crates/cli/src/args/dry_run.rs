@@ -18,7 +18,7 @@ pub struct DryRunArgs {
     pub dry_run: bool,
 }
 
-/// The result of a dry run. Every output format marks it as one.
+/// The result of a dry run. Every output format shows that this was a dry run.
 #[derive(Serialize)]
 struct DryRunResult<T> {
     dry_run: bool,
@@ -66,7 +66,7 @@ impl DryRunArgs {
     }
 }
 
-/// Waits for an operation as the flags say, or shows what a dry run would start.
+/// Waits for an operation according to the flags in `wait`. In a dry run, prints the planned steps instead.
 pub async fn finish(
     session: &Session,
     would: String,
@@ -86,7 +86,8 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
     session.print(&DryRunResult { dry_run: true, would, result, page })
 }
 
-/// A dry run's operation, without its id and creation time, because it was never stored.
+/// Converts the operation that a dry run planned. Omits the id and creation time, because the operation was never
+/// stored.
 pub fn unborn(operation: v1::Operation) -> Operation {
     Operation::from(v1::Operation { id: String::new(), create_time: None, ..operation })
 }

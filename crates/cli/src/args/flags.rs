@@ -33,7 +33,8 @@ const LOWER_CASE: [&str; 20] = [
 /// Commands whose `name` argument is always lower case. Elsewhere, `name` may name a context, which is case-sensitive.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
-/// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
+/// Maps API fields to the arguments that set them. A field that is not listed maps to the argument that is named like
+/// the last part of the field's path.
 const ARGUMENTS: [(&str, &[&str]); 26] = [
     ("rules", &["mask", "rules"]),
     ("secret_key", &["mask_key_file", "secret_key"]),
@@ -63,7 +64,7 @@ const ARGUMENTS: [(&str, &[&str]); 26] = [
     ("to_group", &["to"]),
 ];
 
-/// Makes a command and all below it ignore case in names and choices, and spaces in lists.
+/// Makes a command and its subcommands ignore case in names and choices. Also trims the spaces around list items.
 pub fn forgiving(command: Command) -> Command {
     let has_lower_case_name = LOWER_CASE_NAME.contains(&command.get_name());
     let command = command.mut_args(|arg| {
@@ -83,7 +84,7 @@ pub fn forgiving(command: Command) -> Command {
     command.mut_subcommands(forgiving)
 }
 
-/// Converts to lower case, except a tenant selector with a header or a subject, which is case-sensitive.
+/// Converts `text` to lower case. A `header:` or `subject:` tenant selector is case-sensitive and stays unchanged.
 fn lower_case(text: &str) -> String {
     match text.starts_with("header:") || text.starts_with("subject:") {
         true => text.to_owned(),

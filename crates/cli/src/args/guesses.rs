@@ -1,4 +1,5 @@
-//! Handles the words that users guess from other tools: corrects the word, or names the right command in the error.
+//! Handles commands and flags that users know from other tools but that `reeve` does not have. The parser either
+//! corrects the word or names the right command in the error.
 //!
 //! Only a word that clap has rejected is corrected, so a flag's value and the words after `--` never change.
 
@@ -9,22 +10,23 @@ use clap::{ArgMatches, Command};
 
 use crate::verbs;
 
-/// Verbs with the same meaning. A guess becomes the first verb of its row that the noun has.
+/// Each row lists verbs with the same meaning. An unknown verb is replaced by the first verb in its row that the noun
+/// supports.
 const SYNONYMS: [&[&str]; 3] = [
     &["get", "status", "describe", "info", "inspect", "view"],
     &["create", "add", "new"],
     &["set", "edit", "update"],
 ];
 
-/// In `TIPS`, stands for any word that is not a flag.
+/// A wildcard in `TIPS` that matches any word except a flag.
 const ANY_NAME: &str = "NAME";
 
-const LOGS: &str = "'reeve audit tail' shows recent changes, 'reeve op get ID' an operation's steps, and \
-                    'reeve tenant errors TENANT' a tenant's errors from PostgreSQL's log";
+const LOGS: &str = "'reeve audit tail' shows recent changes, 'reeve op get ID' shows an operation's steps, and \
+                    'reeve tenant errors TENANT' shows a tenant's errors from PostgreSQL's log";
 const BACK_UP: &str = "use 'reeve backup create TENANT'; 'reeve backup ls TENANT' lists the backups";
 const RESTORE: &str =
     "use 'reeve restore TENANT'; 'reeve tenant undelete TENANT' brings back a deleted tenant";
-const CLONE: &str = "use 'reeve restore TENANT --time latest --as NEW_TENANT', or '--backup latest' without a \
+const CLONE: &str = "use 'reeve restore TENANT --time latest --as NEW_TENANT', or '--backup latest' if there is no \
                      WAL archive";
 const CONNECT: &str = "use 'reeve psql TENANT'; 'reeve url TENANT' prints a connection URL";
 const MIGRATE: &str = "use 'reeve rollout start' for many tenants, or 'reeve tenant migrate TENANT' for one";
@@ -122,8 +124,10 @@ fn is_unknown_word(error: &clap::Error) -> bool {
     matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
 }
 
-/// The index of the word that clap rejects, unless it follows `--`. clap's error has no index, and the same text may
-/// also be a flag's value, so this finds the shortest prefix that fails.
+/// The index of the word that clap rejects, or `None` if that word follows `--`.
+///
+/// clap's error has no index. Searching for the word is not enough, because the same text may also be a flag's value.
+/// So this function finds the shortest prefix of `words` that fails to parse.
 fn rejected_position(root: &mut Command, words: &[OsString]) -> Option<usize> {
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     (1..end)
@@ -145,7 +149,7 @@ fn failed_command<'a>(error: &clap::Error, root: &'a Command) -> (String, &'a Co
     (path.join(" "), command)
 }
 
-/// The words that replace `word`, if it has only one possible meaning.
+/// The replacement for `word`, if `word` has only one possible meaning.
 fn correction(path: &str, command: &Command, word: &str, next: Option<&str>) -> Option<Vec<String>> {
     match word {
         "--json" | "--jsonl" | "--yaml" | "--wide" => {
@@ -183,7 +187,7 @@ fn synonym<'a>(noun: &'a Command, word: &str) -> Option<&'a Command> {
     row.iter().find_map(|verb| noun.find_subcommand(verb))
 }
 
-/// What to type instead of `word`.
+/// A tip that tells the user what to type instead of `word`.
 fn tip(path: &str, command: &Command, word: &str, next: Option<&str>) -> Option<String> {
     if let Some(tip) = next.and_then(|next| noun_first(path, command, word, next)) {
         return Some(tip);
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guess_with_one_meaning_works() {
+    fn an_unambiguous_guess_is_corrected() {
         for (typed, meant) in [
             ("tenant ls --json", "tenant ls --output=json"),
             ("--yaml tenant get hue", "--output=yaml tenant get hue"),
@@ -303,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn every_noun_with_a_list_has_a_plural() {
+    fn the_plural_of_a_noun_runs_its_ls_verb() {
         for noun in command().get_subcommands().filter(|noun| noun.find_subcommand("ls").is_some()) {
             let help = error(&format!("{}s --help", noun.get_name())).to_string();
             assert!(help.contains(&format!("Usage: reeve {} ls", noun.get_name())), "{help}");
@@ -311,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn other_guesses_get_a_tip() {
+    fn a_guess_that_is_not_corrected_gets_a_tip() {
         for (typed, expected) in [
             ("logs -f", "'reeve audit tail'"),
             ("status hue", "'reeve tenant status TENANT'"),

@@ -10,7 +10,9 @@ use crate::session::duration;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LockArgs {
-    /// Lock timeout of each attempt, which is also the longest that it blocks the tenant's queries [default: 500ms]
+    /// How long each attempt waits for a lock [default: 500ms].
+    ///
+    /// A waiting attempt blocks the tenant's queries for at most this long.
     #[arg(long, value_parser = duration, value_name = "TIME")]
     lock_timeout: Option<Duration>,
     /// How long to keep trying for locks before giving up [default: 10m]

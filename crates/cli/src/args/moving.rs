@@ -17,13 +17,13 @@ pub enum SwitchMode {
     /// As soon as the copy is current, inside the maintenance window if there is one
     #[default]
     Auto,
-    /// Keep the copy current until `reeve tenant switch`
+    /// Keep the copy current until you run `reeve tenant switch`
     Manual,
-    /// As soon as the copy is current, whatever the maintenance window
+    /// As soon as the copy is current, even outside the maintenance window
     Now,
 }
 
-/// When to switch, and how long the pause may be.
+/// When to switch to the copy, and how long the switch may pause writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 pub struct SwitchArgs {
     /// When to switch to the copy
@@ -32,7 +32,9 @@ pub struct SwitchArgs {
     /// Fail instead of stopping writes for longer than this, such as 5s
     #[arg(long, value_parser = max_pause, value_name = "TIME")]
     pub max_pause: Option<Duration>,
-    /// How long each attempt to switch waits for open transactions, while new ones are held [default: 2s]
+    /// How long each attempt to switch waits for open transactions [default: 2s].
+    ///
+    /// New transactions are held back during this wait.
     #[arg(long, value_parser = transaction_wait, value_name = "TIME")]
     pub transaction_wait: Option<Duration>,
 }
@@ -55,10 +57,10 @@ impl SwitchArgs {
 /// The options of the commands that move tenants between groups.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct MoveArgs {
-    /// Refuse writes for the whole copy, instead of pausing them only to switch
+    /// Refuse writes while copying, instead of pausing them only during the switch
     #[arg(long, conflicts_with_all = ["switch_mode", "transaction_wait"])]
     pub offline: bool,
-    /// Fail instead of moving offline where an online move is not possible
+    /// If an online move is not possible, fail instead of moving offline
     #[arg(long, conflicts_with = "offline")]
     pub online_only: bool,
     #[command(flatten)]
@@ -78,7 +80,8 @@ impl MoveArgs {
         (options != v1::MoveOptions::default()).then_some(options)
     }
 
-    /// Refuses the flags that a registry before release 0.3 would ignore. Such a registry moves offline, and at once.
+    /// Refuses the flags that a registry before release 0.3 would ignore. Such a registry always moves a tenant
+    /// offline, and switches without waiting.
     pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
         let ignored = match self.switching {
             _ if self.online_only => "--online-only",

@@ -1,4 +1,4 @@
-//! Asks a person at a terminal. Scripts are never asked, so that they keep working.
+//! Prompts the user at a terminal. A script is never prompted, because it could not answer.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -9,7 +9,8 @@ pub fn can_ask() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// The answer, in lower case. It is empty if reading fails, and callers treat that as "no".
+/// Prints `question` and returns the answer in lower case. If reading fails, returns an empty string, which callers
+/// treat as "no".
 pub fn ask(question: &str) -> String {
     let question = printable_lines(question);
     let mut line = String::new();

@@ -1,4 +1,4 @@
-//! `--reason` for the commands that destroy or read data, but whose requests have no field for a reason.
+//! Adds `--reason` to commands that destroy or read data and have no reason field in their API request.
 
 use clap::{Arg, ArgMatches, Command};
 
@@ -19,7 +19,7 @@ pub fn add(command: Command, path: &str) -> Command {
     command.arg(Arg::new(ID).long(ID).value_name("TEXT").help(help).help_heading(None))
 }
 
-/// The value of the flag, if `add` gave it to this verb.
+/// The value of `--reason`, if this verb is one to which `add` adds the flag.
 pub fn given(verb: &str, matches: &ArgMatches) -> Option<String> {
     let levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
     let last = levels.last().filter(|_| needs_reason(verb))?;

@@ -12,10 +12,12 @@ pub enum Priority {
     Background,
 }
 
-/// `--priority` alone, for operations that cannot conflict with another one.
+/// `--priority` without `--queue`, for operations that cannot conflict with other operations.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PriorityArgs {
-    /// Its priority in the queue when the server or region is at its limit of concurrent operations
+    /// The operation's priority in the queue.
+    ///
+    /// Operations are queued when the server or region is at its limit of concurrent operations.
     #[arg(long, value_enum, default_value_t, value_name = "PRIORITY")]
     priority: Priority,
 }

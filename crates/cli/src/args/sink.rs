@@ -12,13 +12,15 @@ use crate::files;
 // The fields are named as in the API, so that `flags::name_in` can replace a field in an error by its flag.
 #[derive(Debug, Args)]
 pub(crate) struct CredentialArgs {
-    /// A PEM file with the CAs to trust, instead of the public ones and the sending host's
+    /// A PEM file with the only CAs to trust.
+    ///
+    /// By default, the public CAs and the CAs of the sending host are trusted.
     #[arg(long = "ca-file", value_name = "FILE")]
     ca_pem: Option<PathBuf>,
     /// A PEM file with a client certificate and its chain; it may also hold the key
     #[arg(long = "client-cert", value_name = "FILE")]
     client_cert_pem: Option<PathBuf>,
-    /// A PEM file with the client certificate's key, not encrypted
+    /// A PEM file with the unencrypted key of the client certificate
     #[arg(long = "client-key", value_name = "FILE", requires = "client_cert_pem")]
     client_key_pem: Option<PathBuf>,
     /// A file with a token to send as "Authorization: Bearer TOKEN"

@@ -1,6 +1,7 @@
 //! Parses a flag's size, such as `500MB`.
 
-/// A size above zero, with a unit. Units are multiples of 1024, as in PostgreSQL.
+/// Parses a size into bytes. The size must be above zero and have a unit. Units are multiples of 1024, as in
+/// PostgreSQL.
 pub fn with_unit(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());

@@ -1,4 +1,5 @@
-//! Parses a point in time: with an offset or a time zone, as a time ago, or `latest`.
+//! Parses a point in time: a date and time with an offset or a time zone, a relative time such as `10m ago`, or
+//! `latest`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +15,7 @@ const EXAMPLES: &str = "write it as 2026-03-01T14:30:05+07:00, '2026-03-01 07:30
 /// The value of `--time`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeArg {
-    /// As it was typed.
+    /// The text that the user typed.
     text: String,
     meaning: Meaning,
 }
@@ -22,7 +23,7 @@ pub struct TimeArg {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Meaning {
     Latest,
-    /// Counted back from when the command started.
+    /// A relative time, counted back from the start of the command.
     Ago(Timestamp),
     At(Timestamp),
 }
@@ -36,7 +37,8 @@ impl TimeArg {
         }
     }
 
-    /// The instant, and a line that says how the text was understood. `None` for `latest` if no time can be restored.
+    /// The instant, and a message that explains how the text was interpreted. Returns `None` if the text is `latest`
+    /// and the restore window is empty.
     pub fn resolve(&self, window: &RestoreWindow) -> Option<(Timestamp, String)> {
         let time = self.fixed().or_else(|| {
             let end = window.ranges.last()?.end_time?;
@@ -51,7 +53,7 @@ impl TimeArg {
         Some((time, format!("--time '{}' means {time}{how}", self.text)))
     }
 
-    /// Says how the text was understood, for a command in which `latest` means the end of a WAL archive.
+    /// Explains how the text was interpreted. For commands in which `latest` means the end of a WAL archive.
     pub fn explain_for_archive(&self) -> String {
         match self.resolve(&RestoreWindow::default()) {
             Some((_, line)) => line,
@@ -83,7 +85,7 @@ impl FromStr for TimeArg {
     }
 }
 
-/// A day is 24 hours. Months and years have no fixed length, and are refused.
+/// Subtracts `length` from `now`. A day is 24 hours. Months and years are refused, because their length varies.
 fn ago(length: &str, now: jiff::Timestamp) -> Result<Timestamp, String> {
     let span = length.parse::<Span>();
     let length = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
@@ -140,7 +142,7 @@ impl FromStr for Timestamp {
     }
 }
 
-/// Converts a date, time, offset and zone, written as separate words by a person or by PostgreSQL, to RFC 9557.
+/// Converts a timestamp to RFC 9557. People and PostgreSQL write the date, time, offset and zone as separate words.
 fn to_rfc9557(text: &str) -> String {
     let mut joined = String::new();
     for word in text.split_whitespace() {
@@ -160,7 +162,8 @@ fn to_rfc9557(text: &str) -> String {
             [] | [b'Z'] => "Z".to_owned(),
             [b'[', ..] => word.to_owned(),
             _ if word.contains('/') => format!("[{word}]"),
-            // Refuse abbreviations. The tz database has a fixed-offset zone EST, but people also write EST in summer.
+            // Refuse abbreviations, because they are ambiguous. For example, EST has a fixed offset in the tz
+            // database, but people also write EST when they mean daylight saving time.
             _ => "[unknown]".to_owned(),
         };
     }
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_ago_is_counted_back_from_now() {
+    fn a_relative_time_is_counted_back_from_now() {
         for (text, expected) in [
             ("10m ago", "2026-03-01T11:50:00Z"),
             ("10 minutes ago", "2026-03-01T11:50:00Z"),
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_meaning_is_shown_in_utc() {
+    fn the_resolved_time_is_shown_in_utc() {
         for (text, meaning) in [
             ("10m ago", "2026-03-01T11:50:00Z, by this machine's clock"),
             ("2026-03-01 14:30 +07", "2026-03-01T07:30:00Z"),
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_is_the_end_of_the_window() {
+    fn latest_is_the_end_of_the_restore_window() {
         let latest = at_noon("Latest").unwrap();
         let mut window = RestoreWindow::default();
         assert_eq!(latest.resolve(&window), None);

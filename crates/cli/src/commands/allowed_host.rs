@@ -17,7 +17,7 @@ pub struct AllowedHostArgs {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Allow webhooks and sinks to use hosts
+    /// Allow webhooks and change streams to send to these hosts
     #[command(
         after_help = "Examples:\n  reeve allowed-host add billing.example.com\n  reeve allowed-host add nats.example.com:4333 '*.erp.example.com'"
     )]
@@ -25,14 +25,16 @@ enum Verb {
     /// List the allowed hosts
     #[command(after_help = "Examples:\n  reeve allowed-host ls")]
     Ls,
-    /// Stop allowing hosts; deliveries to them wait
+    /// Remove hosts from the list, which pauses deliveries to them
     #[command(after_help = "Examples:\n  reeve allowed-host rm billing.example.com")]
     Rm(Change),
 }
 
 #[derive(Debug, Args)]
 struct Change {
-    /// HOST for the scheme's default port, HOST:PORT, HOST:* or loopback. HOST may be *.DOMAIN
+    /// HOST, HOST:PORT, HOST:* or loopback.
+    ///
+    /// HOST without a port means the default port of the URL's scheme. HOST may be *.DOMAIN.
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `reeve approval`: lists, approves and rejects requests that a policy holds for a second person.
+//! `reeve approval`: lists, approves and rejects requests for which a policy requires a second person's approval.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
@@ -20,11 +20,13 @@ enum Verb {
     /// List open approvals, newest first
     #[command(after_help = "Examples:\n  reeve approval ls\n  reeve approval ls --all -o wide")]
     Ls {
-        /// Include recently used, rejected and expired ones
+        /// Include approvals that were recently used or rejected, or that recently expired
         #[arg(long)]
         all: bool,
     },
-    /// Approve another person's request, which they can then repeat once within an hour
+    /// Approve another person's request.
+    ///
+    /// The requester then has one hour to send the request again. The approval can be used only once.
     #[command(after_help = "Examples:\n  reeve approval approve ap_0123456789ab --reason 'ticket 4711'")]
     Approve(DecideArgs),
     /// Reject a request, or withdraw your own

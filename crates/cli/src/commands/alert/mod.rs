@@ -29,7 +29,7 @@ enum Verb {
 /// List open alerts, most severe first
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind has a runbook that says what to do: docs/runbooks/KIND.md, or /runbooks/KIND in the console."
+    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind of alert has a runbook that says what to do: docs/runbooks/KIND.md, or /runbooks/KIND in the console."
 )]
 struct LsArgs {
     /// Include recently resolved alerts
@@ -73,7 +73,7 @@ struct AckArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve alert test\n  reeve alert test --note 'night shift drill'")]
 struct TestArgs {
-    /// A one-line note to send with it, up to 200 bytes
+    /// A one-line note to send with the alert, up to 200 bytes
     #[arg(long, default_value = "")]
     note: String,
     #[command(flatten)]
@@ -120,7 +120,7 @@ async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alert
         api.alerts().list_alerts(session.ask(request)).await
     })
     .await?;
-    // An empty `message` identifies a registry of release 0.2, which ignores the filters.
+    // A registry of release 0.2 ignores the filters. It can be recognized because it leaves `message` empty.
     if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
         return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
     }

@@ -35,29 +35,37 @@ pub struct Save {
     file: PathBuf,
 }
 
-/// Set the retention of audit records, a region's audit store, or how often they are signed and verified
+/// Change how audit records are stored, signed and verified
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("settings").required(true).multiple(true).args(["retention_days", "checkpoint_every", "regional_store", "clear_region", "verify_every", "accept_problems"])),
     after_help = "Examples:\n  reeve audit set --retention-days 3653\n  reeve audit set --checkpoint-every 15m\n  reeve audit set --regional-store vn"
 )]
 pub struct Set {
-    /// Keep records in the store for this many days; a shorter time also applies to those that are there
+    /// Keep records in the store for this many days.
+    ///
+    /// If you shorten the retention, the change also applies to records that are already stored.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     retention_days: Option<u32>,
     /// The time between two checkpoints, from 1s to 1d
     #[arg(long, value_parser = session::duration, value_name = "TIME")]
     checkpoint_every: Option<Duration>,
-    /// Keep PostgreSQL's records of this backup store's region in it, and nowhere else
+    /// Make this backup store the audit store of its region.
+    ///
+    /// PostgreSQL's audit records from that region are then kept only in this store.
     #[arg(long, value_name = "STORE")]
     regional_store: Option<String>,
-    /// Send this region's records to the fleet's audit store again, which may be in another region
+    /// Send this region's records to the fleet's audit store again.
+    ///
+    /// The fleet's audit store may be in another region.
     #[arg(long, value_name = "REGION")]
     clear_region: Option<String>,
     /// The time between two verifications of the stores, from 1s to 90d
     #[arg(long, value_parser = session::duration, value_name = "TIME")]
     verify_every: Option<Duration>,
-    /// Accept what the last verification found lost, so that only other problems raise the alert
+    /// Accept the losses that the last verification found.
+    ///
+    /// After that, only other problems raise the alert.
     #[arg(long)]
     accept_problems: bool,
     #[command(flatten)]
@@ -164,7 +172,7 @@ struct Status {
     overdue: bool,
     error: Option<String>,
     stores: Vec<Store>,
-    /// `None` from a registry of release 0.2.
+    /// `None` if the registry runs release 0.2.
     verification: Option<Verification>,
 }
 

@@ -125,7 +125,7 @@ async fn write_shard(
         }
     }
     if last != *head {
-        return Err(odd(shard, "the hash of its last record does not match its head"));
+        return Err(odd(shard, "the hash of the last record does not match the shard's chain head"));
     }
     Ok(())
 }

@@ -25,7 +25,8 @@ use crate::session::Session;
 pub struct Summary {
     pub shards: usize,
     pub records: u64,
-    /// Sorted by shard name. Modifying a chain changes its head, so heads kept apart from the export reveal tampering.
+    /// The head of each shard's hash chain, sorted by shard name. Modifying a chain changes its head. A copy of the
+    /// heads that is stored separately therefore reveals tampering with the export.
     pub heads: Vec<(String, Head)>,
 }
 

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{Page, Show, col, cut, lines, table, to_the_second, wide};
 use crate::session::Session;
 
-/// Search who changed what, in the registry and in PostgreSQL
+/// Search the audit records of the registry and of PostgreSQL
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  reeve audit search --tenant cho-ray --action drop --since 2h\n  reeve audit search --person ann --since 2026-03-01 --until 2026-03-31 --limit 0 -o jsonl\n\nThe newest records come first. Times without an offset are in UTC. A warning names whatever could not be searched."
@@ -20,19 +20,25 @@ pub struct Args {
     /// The id or slug of a tenant, even a deleted one
     #[arg(long)]
     tenant: Option<String>,
-    /// A person's name or e-mail address, a principal, os:USER, role:POSTGRES_ROLE, or user:ID for your application's user
+    /// Only records of this actor.
+    ///
+    /// Give a person's name or e-mail address, a principal, os:USER or role:POSTGRES_ROLE. For a user of your
+    /// application, give user:ID.
     #[arg(long, visible_alias = "actor")]
     person: Option<String>,
-    /// An action or its first word (drop, grant, tenant.create), or a kind (ddl, role, refused, login, statement, access)
+    /// Only records of this action, or of this kind of action.
+    ///
+    /// Give an action or its first word, such as drop, grant or tenant.create. The kinds are ddl, role, refused,
+    /// login, statement and access.
     #[arg(long)]
     action: Option<String>,
     /// The earliest time: a date, an RFC 3339 time, today, yesterday, or an age such as 2h or 7d
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// The time to end before; a date includes its whole day
+    /// Only records before this time; a date without a time includes that whole day
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Only this log
+    /// Search only this log
     #[arg(long, value_parser = ["registry", "postgres"])]
     log: Option<String>,
     /// Number of records to show; 0 shows all

@@ -14,8 +14,8 @@ use crate::output::{Show, printable_lines};
 use crate::session::Session;
 
 const FLEET: &str = "fleet";
-/// The API's name for all shards together.
-/// In that stream, a record's position is its revision, not its sequence number.
+/// The shard name that asks the API for one stream with the records of all shards. In that stream, a record's position
+/// is its revision, not its sequence number.
 const ALL: &str = "*";
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
@@ -87,7 +87,8 @@ async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<E
     while let Some(answer) = stream.message().await? {
         let Some(record) = answer.record else { continue };
         records.push_back(Entry::of(&record_of(record)?)?);
-        // More than `newest` records arrive if some were added meanwhile, or if an older node ignored that limit.
+        // The stream can exceed the limit `newest`: records may be added during the call, and an older node ignores
+        // the limit.
         if records.len() as u64 > newest {
             records.pop_front();
         }

@@ -82,7 +82,7 @@ fn an_error_names_the_line() {
 }
 
 #[test]
-fn any_flipped_byte_is_found() {
+fn any_flipped_bit_is_detected() {
     let whole = export();
     for at in 0..whole.len() {
         for flip in [1, 0x20, 0x80] {
@@ -113,7 +113,7 @@ fn a_missing_duplicated_or_truncated_line_is_detected() {
 }
 
 #[test]
-fn an_export_must_continue_the_auditors_checkpoint() {
+fn an_export_must_contain_the_chain_heads_of_the_given_checkpoint() {
     let mut second = Head::default();
     for n in 1..3 {
         append(&mut second, shown("fleet", n));

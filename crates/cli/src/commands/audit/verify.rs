@@ -1,7 +1,8 @@
-//! Verifies an export offline.
+//! Verifies an audit export offline. An export has the records of each shard, followed by the chain head of each
+//! shard. Every shard appears once, sorted by name, and the file contains nothing else.
 //!
 //! ```text
-//! shard a: 1, 2, …   shard b: 1, 2, …   then head a, head b     each shard once, in order, nothing left over
+//! shard a: 1, 2, …   shard b: 1, 2, …   then head a, head b
 //! ```
 
 use std::collections::VecDeque;
@@ -32,12 +33,13 @@ pub enum VerifyError {
     /// The chain is broken.
     #[error("line {line}: {broken}")]
     Chain { line: u64, broken: ChainBreak },
-    /// The export does not continue the auditor's checkpoint.
+    /// The export does not contain a chain head that is in the auditor's checkpoint.
     #[error("shard {shard} {why}")]
     Checkpoint { shard: String, why: String },
 }
 
-/// Verifies every byte of an export, and that its chains contain the checkpoint's heads.
+/// Verifies every byte of an export. If the auditor's checkpoint `own` is given, also verifies that the export's
+/// chains contain the checkpoint's heads.
 pub fn file(path: &Path, own: Option<&Checkpoint>) -> Result<Summary, VerifyError> {
     let opened = File::open(path).map_err(|source| unread(path, source))?;
     lines(BufReader::new(opened), path, own)
@@ -69,7 +71,7 @@ struct ExportVerifier<'a> {
     records: u64,
     /// The shard that is being read.
     current: Option<(String, Verifier)>,
-    /// Shards that were read and have not been compared with their head.
+    /// Shards whose records have been read, but not yet compared with the shard's chain head.
     read: VecDeque<(String, Verifier)>,
     heads: Vec<(String, Head)>,
 }
@@ -123,9 +125,8 @@ impl ExportVerifier<'_> {
             return Err(self.odd(format!("shard {shard} has a head and no records")));
         };
         if expected != shard {
-            return Err(
-                self.odd(format!("found the head of shard {shard} where that of {expected} was expected"))
-            );
+            return Err(self
+                .odd(format!("found the head of shard {shard} where the head of {expected} was expected")));
         }
         let line = self.line;
         verifier.finish(&head).map_err(|broken| VerifyError::Chain { line, broken })?;
@@ -152,7 +153,8 @@ impl ExportVerifier<'_> {
                 }
                 Err(_) => "is missing".to_owned(),
             };
-            let why = format!("{why}: it was cut off, or the export is older than the checkpoint");
+            let why =
+                format!("{why}: the end of the log was cut off, or the export is older than the checkpoint");
             return Err(VerifyError::Checkpoint { shard: shard.clone(), why });
         }
         Ok(Summary { shards: self.heads.len(), records: self.records, heads: self.heads })

@@ -1,4 +1,4 @@
-//! `reeve audit verify`: checks an export or an audit store offline, and says what it could not check.
+//! `reeve audit verify`: checks an export or an audit store offline, and reports which checks were not possible.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,21 +18,23 @@ use crate::failure::Failure;
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// The most problems that the text output lists. The JSON output has all of them.
+/// The maximum number of problems in the text output. The JSON output has all of them.
 const LISTED_MAX: usize = 20;
 
 /// Verify an export or the audit store, offline
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  reeve audit verify audit.jsonl\n  reeve audit verify audit.jsonl --public-key audit.pub --checkpoint 2026-q4.checkpoint\n  reeve audit verify s3://backups/reeve --public-key audit.pub --checkpoint 2026-q4.checkpoint -o json\n\nNeeds no registry. Only a checkpoint that you kept elsewhere reveals a log that was rewritten from its start."
+    after_help = "Examples:\n  reeve audit verify audit.jsonl\n  reeve audit verify audit.jsonl --public-key audit.pub --checkpoint 2026-q4.checkpoint\n  reeve audit verify s3://backups/reeve --public-key audit.pub --checkpoint 2026-q4.checkpoint -o json\n\nThis command needs no registry. To detect a log that was rewritten from its start, you need a checkpoint that you kept elsewhere."
 )]
 pub struct Args {
     /// A file that `reeve audit export` wrote, or a store's folder or s3://bucket/prefix
     file: PathBuf,
-    /// The fleet's later audit stores, and the regions' own; `reeve audit status` lists them
+    /// Additional audit stores to verify.
+    ///
+    /// Name any audit stores that the fleet used later, and the regional audit stores. `reeve audit status` lists them.
     #[arg(value_name = "STORE")]
     later: Vec<PathBuf>,
-    /// What `reeve audit key` printed, or a file with it; repeat it for several keys
+    /// The key that `reeve audit key` prints, or a file with that key; can be repeated
     #[arg(long, value_name = "KEY")]
     public_key: Vec<String>,
     /// Your own copy of an earlier checkpoint
@@ -41,13 +43,17 @@ pub struct Args {
     /// If a store is intact, save its last checkpoint in this new file
     #[arg(long, value_name = "FILE")]
     save_checkpoint: Option<PathBuf>,
-    /// List the forks and gaps at this checkpoint of a store, and do not fail for them; can be repeated
+    /// Accept the forks and gaps at this checkpoint of a store; can be repeated.
+    ///
+    /// Accepted forks and gaps are still listed, but do not fail the verification.
     #[arg(long, value_name = "NUMBER")]
     accept: Vec<u64>,
-    /// Fail if a store's records expired before they were this old
+    /// Fail if a store's records expired before they were this many days old
     #[arg(long, value_name = "N", default_value_t = RETENTION_DAYS_DEFAULT)]
     retention_days: u32,
-    /// Of PostgreSQL's records, verify only this member's, so that other regions' stores are not needed; can be repeated
+    /// Verify PostgreSQL's records only for this member; can be repeated.
+    ///
+    /// With this option, you do not need the stores of other regions.
     #[arg(long, value_name = "NAME")]
     member: Vec<String>,
     #[command(flatten)]
@@ -78,7 +84,7 @@ fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> 
         || !args.member.is_empty()
         || args.save_checkpoint.is_some()
     {
-        let why = "several sources, --accept, --member and --save-checkpoint are for stores";
+        let why = "several sources, --accept, --member and --save-checkpoint apply only to stores";
         return Err(Failure::usage(format!("{} is not a store", args.file.display()), why));
     }
     if !trust.keys.is_empty() && trust.checkpoint.is_none() {
@@ -129,7 +135,9 @@ fn failure_of(source: &Path, problems: &[Problem]) -> Failure {
     }
     let fix = match problems.iter().find(|one| !matches!(one.kind, Kind::Fork | Kind::Gap)) {
         Some(_) => "keep the store as evidence; if the fleet has or had several audit stores, name them all",
-        None => "if a restore or a lost disk explains it, add --accept with the checkpoint's number",
+        None => {
+            "if a restore or a lost disk explains the fork or gap, add --accept with the checkpoint's number"
+        }
     };
     failed(source, details.join("; ")).fix(fix)
 }
@@ -138,7 +146,7 @@ fn open(source: &Path, bucket: &Bucket) -> Result<Store, Failure> {
     let url = store::url_of(&source.to_string_lossy())?;
     let location = Location::parse(&url).map_err(|why| Failure::usage("the store's URL is invalid", why))?;
     let (options, keys) = match &location {
-        // Opening the store would create a missing folder.
+        // Check that the folder exists, because opening the store would otherwise create it.
         Location::Folder(path) if !path.is_dir() => return Err(unreadable(source, "it is not a folder")),
         Location::Folder(_) => Default::default(),
         Location::Bucket { .. } => bucket.to_wire()?,
@@ -149,7 +157,7 @@ fn open(source: &Path, bucket: &Bucket) -> Result<Store, Failure> {
 fn read_key(text: &str) -> Result<Hex, Failure> {
     let invalid = |why: String| {
         Failure::usage(format!("--public-key {text} is not a public key"), why)
-            .fix("give what `reeve audit key` prints, or a file with it")
+            .fix("give the key that `reeve audit key` prints, or a file with that key")
     };
     if let Ok(key) = Hex::try_from(text.trim().to_owned()) {
         return Ok(key);

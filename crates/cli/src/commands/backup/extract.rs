@@ -1,4 +1,4 @@
-//! `reeve backup extract`: turns a backup into a plain dump, with only the store and the root key.
+//! `reeve backup extract`: turns a backup into an unencrypted dump. It needs only the store and the root key.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
@@ -25,14 +25,14 @@ const TENANTS_AT_ONCE: usize = 16;
 /// Decrypt a backup into a dump that pg_restore reads; needs no registry
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup extract /mnt/backups --root-key root.key\n  reeve backup extract /mnt/backups cho-ray --root-key root.key --out cho-ray.dump\n  pg_restore --no-owner --no-privileges --dbname scratch cho-ray.dump\n\nWithout --out, it lists the backups in the store. The dump is NOT encrypted. The store is only read."
+    after_help = "Examples:\n  reeve backup extract /mnt/backups --root-key root.key\n  reeve backup extract /mnt/backups cho-ray --root-key root.key --out cho-ray.dump\n  pg_restore --no-owner --no-privileges --dbname scratch cho-ray.dump\n\nWithout --out, the command lists the backups in the store. The dump is NOT encrypted. The store is only read."
 )]
 pub struct Extract {
     /// The store: a folder, or s3://bucket/prefix
     url: String,
     /// The tenant's slug or id
     tenant: Option<String>,
-    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
+    /// The cluster's root.key, its recovery key, or a file from `reeve key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// A backup's id, or `latest`
@@ -60,9 +60,9 @@ struct Search {
     warnings: Vec<String>,
     /// The store has no key for the tenant.
     has_no_key: bool,
-    /// The root key does not open the tenant's key.
+    /// The root key does not decrypt the tenant's key.
     is_locked: bool,
-    /// The error from opening the tenant's key, if that error names the missing key or key provider.
+    /// The error from decrypting the tenant's key. Set only if the error names a missing key or key provider.
     needs: Option<String>,
 }
 
@@ -106,7 +106,8 @@ pub(super) fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> 
     store::open(&location, &options, keys.as_ref()).map_err(unreadable)
 }
 
-/// Lists the backups of one tenant or of all tenants, by slug and then newest first. Warns about unreadable ones.
+/// Lists the backups of one tenant or of all tenants, sorted by slug and then newest first. Prints a warning for
+/// backups that cannot be read.
 async fn search(
     session: &Session,
     store: &Store,
@@ -122,11 +123,11 @@ async fn search(
         return Err(Failure::error("the backups cannot be decrypted", why));
     }
     if !searches.is_empty() && searches.iter().all(|search| search.has_no_key) {
-        let failure = Failure::error("the store has no tenant's key", "the backups were not read");
+        let failure = Failure::error("the store has no key for any tenant", "the backups were not read");
         return Err(failure.fix("put tenants/TENANT/key back from a copy of the store"));
     }
     if !searches.is_empty() && searches.iter().all(|search| search.is_locked) {
-        let failure = Failure::error("the root key decrypts no tenant's key in this store", "");
+        let failure = Failure::error("the root key decrypts none of the tenants' keys in this store", "");
         return Err(failure.fix("give the root.key of the cluster that wrote these backups"));
     }
     let mut backups = Vec::new();

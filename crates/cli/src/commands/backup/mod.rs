@@ -29,10 +29,12 @@ pub struct Backup {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Create(Create),
-    /// List a tenant's backups and the times that can be restored, or the last backup of every tenant
+    /// List a tenant's backups and the times that it can be restored to.
+    ///
+    /// If you name no tenant, the command lists the last backup of every tenant.
     #[command(after_help = "Examples:\n  reeve backup ls\n  reeve backup ls cho-ray")]
     Ls {
-        /// The tenant's id or slug; it may have been deleted
+        /// The id or slug of a tenant, even a deleted one
         tenant: Option<String>,
     },
     /// Show one backup
@@ -53,7 +55,7 @@ enum Verb {
 /// Back up a tenant now
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back. `reeve backup verify --drill` shows whether it also restores."
+    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back. `reeve backup verify --drill` shows whether the backup can also be restored."
 )]
 struct Create {
     /// The tenant's id or slug
@@ -71,7 +73,7 @@ struct Which {
     /// The backup's id
     #[arg(default_value = LATEST, value_name = "BACKUP")]
     id: String,
-    /// The backup's id, given as an option as in `reeve restore`
+    /// The backup's id as an option, which is the form that `reeve restore` takes
     #[arg(long, conflicts_with = "id", hide = true)]
     backup: Option<String>,
 }
@@ -90,7 +92,9 @@ impl Which {
 struct Verify {
     #[command(flatten)]
     which: Which,
-    /// Also restore it to a scratch database and check that; `reeve tenant status` shows the result
+    /// Also restore the backup to a scratch database, and check that database.
+    ///
+    /// `reeve tenant status` shows the result.
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -146,7 +150,8 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }
 
-/// A tenant's store, last backup and replaced databases. Empty if the registry is too old to support backups.
+/// A tenant's store, its last backup, and the databases that restores have replaced. Empty if the registry is too old
+/// to support backups.
 pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
     let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
     match session.api()?.backups().list_backups(session.ask(request)).await {

@@ -11,15 +11,19 @@ use crate::args::dry_run::DryRunArgs;
 use crate::failure::{Failure, refused};
 use crate::session::{self, Session};
 
-/// Show or change the backup schedule and retention of a tenant, or the fleet's default
+/// Show or change the backup schedule and retention of a tenant or of the fleet
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup policy\n  reeve backup policy cho-ray --every 6h --yearly 10\n  reeve backup policy cho-ray --reset\n\nOptions that you omit keep their value. A shorter retention deletes backups within minutes. The last verified backup, and everything under `reeve tenant hold`, is always kept."
+    after_help = "Examples:\n  reeve backup policy\n  reeve backup policy cho-ray --every 6h --yearly 10\n  reeve backup policy cho-ray --reset\n\nOptions that you omit keep their value. A shorter retention deletes backups within minutes. The last verified backup is always kept, as are all backups of a tenant that is under `reeve tenant hold`."
 )]
 pub struct Policy {
-    /// The tenant's id or slug; without it, the default of all tenants that have no policy of their own
+    /// The tenant's id or slug; omit it for the fleet's default policy.
+    ///
+    /// The default applies to all tenants that have no policy of their own.
     tenant: Option<String>,
-    /// The time between backups, such as 6h. `off` also turns off first backups and drills of new schema versions
+    /// The time between backups, such as 6h, or `off`.
+    ///
+    /// `off` also turns off a tenant's automatic first backup, and the restore drill of each new schema version.
     #[arg(long, value_parser = interval, value_name = "TIME")]
     every: Option<Duration>,
     /// Keep every backup for this many days
@@ -34,10 +38,12 @@ pub struct Policy {
     /// Keep the first backup of each year for this many years
     #[arg(long, value_name = "N")]
     yearly: Option<u32>,
-    /// The time between restore drills. `off` also turns off drills of new schema versions
+    /// The time between restore drills, or `off`.
+    ///
+    /// `off` also turns off the drill of each new schema version.
     #[arg(long, value_parser = interval, value_name = "TIME")]
     drill_every: Option<Duration>,
-    /// How long a database that a restore replaced is kept for `reeve restore undo`
+    /// How long to keep the old database after a restore, for `reeve restore undo`
     #[arg(long, value_parser = interval, value_name = "TIME")]
     keep_replaced: Option<Duration>,
     /// Reset the policy to the default before applying the other options

@@ -16,10 +16,10 @@ const NOT_REMOVED: &str = "the backup was not removed";
 /// Delete one backup from its store
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup rm cho-ray b_0123456789abcdef --confirm cho-ray\n\nIt is refused under a legal hold, and while an operation uses the backup. The group's WAL archive keeps the same data until its window has passed."
+    after_help = "Examples:\n  reeve backup rm cho-ray b_0123456789abcdef --confirm cho-ray\n\nThe command is refused if the tenant is under a legal hold, or while an operation uses the backup. The same data stays in the group's WAL archive until it is older than the point-in-time recovery window."
 )]
 pub struct Remove {
-    /// The tenant's id or slug; it may have been deleted
+    /// The id or slug of a tenant, even a deleted one
     tenant: String,
     /// The backup's id
     #[arg(value_name = "BACKUP")]
@@ -27,7 +27,7 @@ pub struct Remove {
     /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
-    /// Remove it even if it is the tenant's only usable backup
+    /// Remove the backup even if the tenant has no other usable backup
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! `reeve backup restore-server`: restores a group's whole server into a folder, with only the store and the root key.
+//! `reeve backup restore-server`: restores a group's whole server into a folder. It needs only the store and the root
+//! key.
 
 use std::path::PathBuf;
 
@@ -20,29 +21,37 @@ use crate::session::Session;
 
 const NOT_RESTORED: &str = "the server was not restored";
 
-/// Restore a group's whole PostgreSQL server from its WAL archive into a folder; needs no registry
+/// Restore a group's whole PostgreSQL server from its WAL archive into a folder.
+///
+/// This command needs no registry.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, it lists the WAL archives in the store. It needs pgBackRest and the archive's major version of PostgreSQL on this machine. The folder holds every tenant's data and is NOT encrypted. The store is only read."
+    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, the command lists the WAL archives in the store. To restore, this machine needs pgBackRest and the major version of PostgreSQL that wrote the archive. The folder holds every tenant's data and is NOT encrypted. The store is only read."
 )]
 pub struct RestoreServer {
     /// The store: a folder, or s3://bucket/prefix
     url: String,
-    /// The group's name, or the archive's if the group has more than one
+    /// The group's name, or the archive's name if the group has several archives
     archive: Option<String>,
-    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
+    /// The cluster's root.key, its recovery key, or a file from `reeve key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// A folder that does not exist yet
     #[arg(long, requires = "archive", value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Restore to this time, such as '10m ago'; by default, and with `latest`, to the end of the archive
+    /// Restore to this time, such as '10m ago'.
+    ///
+    /// The default is `latest`, which means the end of the archive.
     #[arg(long, requires = "out", value_name = "TIME")]
     time: Option<TimeArg>,
-    /// Print pgBackRest's configuration for the archive, with its passphrase, and restore nothing
+    /// Print pgBackRest's configuration for the archive, instead of restoring.
+    ///
+    /// The output includes the archive's passphrase.
     #[arg(long, requires = "archive", conflicts_with = "out")]
     print_config: bool,
-    /// Where PostgreSQL's programs are; by default where Debian and Red Hat install them
+    /// The folder with PostgreSQL's programs.
+    ///
+    /// By default, the command searches the folders that Debian and Red Hat use.
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
     /// The user that runs pgBackRest and PostgreSQL when this command runs as root
@@ -190,19 +199,19 @@ impl From<reeve_restore::Error> for Failure {
         match error {
             Error::UnfitPath { bytes_max } => {
                 let why = format!(
-                    "PostgreSQL's socket goes into --out, so its path must have at most {bytes_max} bytes, and no comma or double quote"
+                    "PostgreSQL creates its socket in the --out folder, so that folder's path must have at most {bytes_max} bytes, and no comma or double quote"
                 );
                 Failure::usage(NOT_RESTORED, why)
             }
             Error::NotCreated { source, .. } => {
                 Failure::usage(message, source.to_string()).fix("name a new folder inside one that exists")
             }
-            Error::UnfitUser(_) => Failure::usage(NOT_RESTORED, message).fix("name one with --run-as"),
+            Error::UnfitUser(_) => Failure::usage(NOT_RESTORED, message).fix("name an unprivileged user with --run-as"),
             Error::NoPgbackrest(_) => failed(message).fix("install the package pgbackrest"),
             Error::NoPostgres(_) => Failure::usage(NOT_RESTORED, message)
-                .fix("install it, or name its programs' folder with --bin-dir"),
+                .fix("install that version, or give the folder with its programs in --bin-dir"),
             Error::Unreadable => failed(message)
-                .fix("give the root.key of the cluster that wrote it, and keep its folder's name"),
+                .fix("give the root.key of the cluster that wrote the archive, and do not rename the archive's folder"),
             Error::NoBaseBackup(_) => failed(message).fix("check that PostgreSQL's user can read the store"),
             Error::TimeNotReached => failed(message).fix(
                 "choose an earlier time, or leave out --time to see how far the archive can be replayed",

@@ -16,7 +16,7 @@ pub struct Store {
     url: String,
     endpoint: String,
     pitr_days: u32,
-    /// Whether its region's new backups go to this store.
+    /// Whether the region's new backups go to this store.
     current: bool,
     backups: u64,
     size_bytes: u64,
@@ -160,13 +160,13 @@ impl Show for RemovedStore {
 
 #[derive(Serialize)]
 pub struct Policy {
-    /// 0: off.
+    /// 0 means off.
     every_ms: u64,
     daily: u32,
     weekly: u32,
     monthly: u32,
     yearly: u32,
-    /// 0: off.
+    /// 0 means off.
     drill_every_ms: u64,
     keep_replaced_ms: u64,
 }
@@ -209,13 +209,14 @@ pub struct Backup {
     kind: String,
     state: String,
     store: String,
-    /// The tenant id under which the store holds it.
+    /// The tenant id under which the backup is stored.
     owner_id: String,
     data_time: String,
     verify_time: String,
-    /// When a drill last restored the backup. Empty if no drill has, or if a later attempt to load the backup failed.
+    /// When a drill last restored the backup. Empty if no drill has restored it, or if a later attempt to load it
+    /// failed.
     drill_time: String,
-    /// When the last attempt to load the backup failed. Empty unless the last attempt was a failure.
+    /// The time of the last attempt to load the backup, if that attempt failed. Otherwise empty.
     load_failure_time: String,
     size_bytes: u64,
     database_bytes: u64,
@@ -223,7 +224,7 @@ pub struct Backup {
     schema_version: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     schema_version_name: String,
-    /// Why it is retained. Empty if it is about to expire.
+    /// Why the backup is retained. Empty if the backup is about to expire.
     kept_as: String,
 }
 
@@ -250,7 +251,8 @@ impl From<v1::Backup> for Backup {
 }
 
 impl Backup {
-    /// How thoroughly the backup was verified. The JSON output has the state "verified" for the first three cases.
+    /// The backup's state for the text output. It splits the JSON output's state "verified" into three cases,
+    /// according to the last attempt to load the backup.
     fn checked(&self) -> String {
         match self.state.as_str() {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
@@ -316,8 +318,8 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// For a WAL archive that is no longer written: the times after its last status report. Only a restore can show
-    /// whether the archive covers these times.
+    /// If a WAL archive is no longer being written, these are the times after its last status report. Only a restore
+    /// can show whether the archive covers these times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty if it does.
@@ -352,7 +354,7 @@ struct Drill {
     backup_id: String,
     time: String,
     took_ms: Option<u64>,
-    /// Empty if it passed.
+    /// Empty if the drill passed.
     error: String,
 }
 
@@ -407,7 +409,7 @@ impl Summary {
         !self.delete_time.is_empty()
     }
 
-    /// What needs attention, or is unusual.
+    /// Lists the tenant's backup problems and unusual states, such as a legal hold.
     fn notes(&self) -> String {
         let notes = [
             (self.is_deleted(), "deleted"),
@@ -573,7 +575,7 @@ fn every(ms: u64) -> String {
     }
 }
 
-/// Formats a duration in the syntax of the flags, in the largest unit that divides it.
+/// Formats a duration as the flags accept it, such as `6h`. Uses the largest unit that gives a whole number.
 fn exact(ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     let (size, unit) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));

@@ -4,7 +4,8 @@ use reeve_client::v1::{RestoreWindow, TimeRange};
 
 use crate::output::{time, to_the_second};
 
-/// Describes the window in one line. Times are rounded inwards, so that each time shown can be restored.
+/// Describes the restore window in one line. Start times are rounded up and end times are rounded down, so that the
+/// tenant can be restored to every time shown.
 pub(crate) fn describe(window: &RestoreWindow) -> String {
     let is_open = window.closed_reason.is_empty();
     let last = window.ranges.len().saturating_sub(1);
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_open_window_ends_now() {
+    fn only_an_open_window_is_shown_as_ending_now() {
         let at = |seconds| Some(prost_types::Timestamp { seconds, nanos: 1_000_000 });
         let range = |from, until| TimeRange { start_time: at(from), end_time: at(until) };
         let mut window =

@@ -1,4 +1,5 @@
-//! `reeve bench connect`: times resolving, connecting, the first statement and switching between tenants.
+//! `reeve bench connect`: measures how long it takes to resolve a tenant, connect, run the first statement, and switch
+//! between tenants.
 
 use std::time::Instant;
 

@@ -41,7 +41,8 @@ pub(super) fn shown(what: &'static str, rows: &[Row]) -> Page {
     table([what, "COUNT", "P50", "P95", "P99", "MAX"], rows.iter().map(row))
 }
 
-/// The table's name for a part. Scripts select rows of the JSON output by `part`, so its values cannot change.
+/// The label that the table shows for a phase. The values of `part` themselves cannot be reworded, because scripts use
+/// them to select rows of the JSON output.
 fn label(part: &str) -> &str {
     match part {
         "whole" => "total",

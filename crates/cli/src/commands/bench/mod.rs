@@ -17,7 +17,7 @@ use self::report::{Report, Settings};
 use crate::failure::{Exit, Failure};
 use crate::session::{Session, duration};
 
-/// Concurrent calls per connection. HTTP/2 servers allow 200 at a time.
+/// The number of concurrent calls per connection. It stays below the 200 that the HTTP/2 servers allow.
 const PER_CONNECTION: usize = 100;
 /// The default limit on writes per run. Writes are limited because each leaves an audit record, and the registry keeps
 /// each request id for a day.
@@ -49,7 +49,7 @@ enum Verb {
     },
     /// Make audited writes that set each tenant's display name to its current value
     #[command(
-        after_help = "Examples:\n  reeve bench write --in-flight 64 --seconds 10\n  reeve bench write --rate 500 --changes-max 5000 -o json\n\nEach change stays in the audit log, and its request id is kept for a day, up to 100,000 per caller."
+        after_help = "Examples:\n  reeve bench write --in-flight 64 --seconds 10\n  reeve bench write --rate 500 --changes-max 5000 -o json\n\nEach change stays in the audit log, and the registry keeps its request id for a day. The registry keeps up to 100,000 request ids per caller."
     )]
     Write {
         /// Maximum number of changes, including the warm-up
@@ -93,7 +93,7 @@ enum Verb {
 /// The concurrency, rate and duration of the load.
 #[derive(Debug, Args)]
 struct Options {
-    /// Concurrent calls; with --rate, the maximum
+    /// Number of concurrent calls; with --rate, this is an upper limit
     #[arg(long, default_value_t = 64, value_parser = at_least_one, value_name = "N")]
     in_flight: usize,
     /// Calls per second; latency is measured from each call's scheduled start
@@ -103,7 +103,7 @@ struct Options {
     span: Span,
 }
 
-/// How long, and over how many connections.
+/// The duration of a run, and the number of connections that it uses.
 #[derive(Debug, Args)]
 struct Span {
     /// Connections, spread over the nodes; by default one per node, and more under high load
@@ -118,7 +118,7 @@ struct Span {
 }
 
 impl Span {
-    /// The requested number of connections, or else enough for every node and for the concurrent calls.
+    /// The value of `--connections`. The default is one connection per node, or more if the concurrent calls need more.
     fn connections(&self, nodes: usize, per_connection: usize) -> usize {
         self.connections.unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
     }

@@ -1,6 +1,8 @@
-//! `reeve bench onboard`: creates and deletes tenants, and times the operations, their steps and queueing.
+//! `reeve bench onboard`: creates and deletes tenants. Measures the duration of each operation and step, and the time
+//! spent in the queue.
 //!
-//! Times come from the registry's log, in milliseconds, and run from an operation's creation to its end.
+//! The durations come from the millisecond timestamps in the registry's log. An operation is timed from its creation
+//! to its end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,7 +27,8 @@ const ASK: Duration = Duration::from_secs(30);
 /// How long `WaitOperation` is retried while the registry is unavailable.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(500);
-/// The timeout of a create or delete request. The request has an id, so the client retries it until this timeout.
+/// The timeout of a create or delete request. The request id makes a retry safe, so the client retries until this
+/// timeout expires.
 const ORDER: Duration = Duration::from_secs(60);
 /// The steps whose duration depends on the schema, not on Reeve.
 const SCHEMA: [&str; 2] = ["migrate", "seed"];
@@ -36,16 +39,16 @@ pub struct OnboardArgs {
     /// Home region of the tenants
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// Their schema channel
+    /// Schema channel of the tenants
     #[arg(long, default_value = "ehr", value_name = "NAME")]
     channel: String,
     /// Number of tenants
     #[arg(long, default_value_t = 200, value_parser = at_least_one, value_name = "N")]
     tenants: usize,
-    /// Number to create or delete concurrently
+    /// Number of tenants to create or delete concurrently
     #[arg(long, default_value_t = 8, value_parser = at_least_one, value_name = "N")]
     at_once: usize,
-    /// Do not delete them afterwards
+    /// Do not delete the tenants afterwards
     #[arg(long)]
     keep: bool,
 }
@@ -60,7 +63,7 @@ pub struct Report {
     kinds: Vec<OperationStats>,
 }
 
-/// All operations of one kind.
+/// The statistics of all operations of one kind.
 #[derive(Debug, Serialize)]
 struct OperationStats {
     kind: &'static str,
@@ -174,7 +177,7 @@ struct OperationTimes {
     whole: Duration,
     /// The part of the total that the `SCHEMA` steps took.
     schema: Duration,
-    /// From the operation's creation to its first step.
+    /// The time from the operation's creation to the start of its first step.
     waited: Duration,
     steps: Vec<(String, Duration)>,
 }
@@ -240,7 +243,7 @@ fn patiently<T>(order: T) -> Request<T> {
     request
 }
 
-/// Waits for an operation. Returns it if it succeeded, and otherwise the reason.
+/// Waits for an operation to end. Returns the operation if it succeeded, and otherwise the reason for the failure.
 async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operation, String> {
     let id = operation.map(|operation| operation.id).ok_or("NO_OPERATION")?;
     let until = Instant::now() + TIMEOUT;
@@ -250,8 +253,9 @@ async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operat
             timeout: prost_types::Duration::try_from(ASK).ok(),
         };
         let answer = match api.operations().wait_operation(request).await {
-            // Retry after a transient error: the operation is still running, and the registry records its times. Giving
-            // up would start the next operation and exceed the concurrency limit.
+            // Retry after a transient error. The operation is still running, and the retry does not affect its times,
+            // which the registry records. If this function gave up, the benchmark would start the next operation and
+            // exceed the concurrency limit.
             Err(status) if is_passing(&status) && Instant::now() < until => {
                 tokio::time::sleep(PAUSE).await;
                 continue;

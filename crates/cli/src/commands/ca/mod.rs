@@ -21,7 +21,9 @@ pub struct Ca {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Show the roots, the issuing CA, and who has not caught up with a rotation
+    /// Show the root CAs, the issuing CA, and the progress of a rotation.
+    ///
+    /// During a rotation, the output lists the identities that the next step would lock out.
     #[command(after_help = "Examples:\n  reeve ca status\n  reeve ca status -o json")]
     Status,
     /// Print the trusted roots as PEM
@@ -32,7 +34,10 @@ enum Verb {
         after_help = "Examples:\n  reeve ca sync\n  reeve ca sync --cert ehr/client.crt --key ehr/client.key --ca ehr/root.crt"
     )]
     Sync,
-    /// Replace the issuing CA now; it also renews itself at half of its life
+    /// Replace the issuing CA now.
+    ///
+    /// If the registry holds the root CA's key, it also renews the issuing CA automatically, halfway through that CA's
+    /// lifetime.
     #[command(after_help = "Examples:\n  reeve ca renew\n  reeve ca renew --root-key ca/root.key --keep-key")]
     Renew(Renew),
     /// Replace the root CA: start, switch, finish
@@ -42,10 +47,14 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct Renew {
-    /// The root CA's private key, if the registry does not hold it: ca/root.key from `cluster init`
+    /// The root CA's private key, if the registry does not hold it.
+    ///
+    /// `cluster init` wrote this key to ca/root.key.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Store that key in the registry, encrypted, so that the issuing CA renews itself
+    /// Store the root CA's key, encrypted, in the registry.
+    ///
+    /// The registry can then renew the issuing CA automatically.
     #[arg(long, requires = "root_key")]
     keep_key: bool,
     #[command(flatten)]
@@ -54,23 +63,23 @@ struct Renew {
 
 #[derive(Debug, Subcommand)]
 enum Rotate {
-    /// Create a new root, and trust both
+    /// Create a new root, and trust both the old and the new root
     #[command(after_help = "Examples:\n  reeve ca rotate start")]
     Start(DryRunArgs),
-    /// Let the new root issue, once everyone trusts it
+    /// Issue certificates from the new root, once everyone trusts it
     #[command(after_help = "Examples:\n  reeve ca rotate switch")]
     Switch(Gated),
     /// Stop trusting the old root, once everyone has a new certificate; this cannot be reverted
     #[command(after_help = "Examples:\n  reeve ca rotate finish")]
     Finish(Gated),
-    /// Go back one step: let the old root issue again, or drop the new one
+    /// Go back one step: issue certificates from the old root, or drop the new root
     #[command(after_help = "Examples:\n  reeve ca rotate revert")]
     Revert(Gated),
 }
 
 #[derive(Debug, Args)]
 struct Gated {
-    /// Go on although those that are behind lose access
+    /// Continue even if identities that have not caught up would lose access
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -116,8 +125,8 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
             let unusable =
                 |why: String| Failure::usage(STAYS, format!("--root-key {}: {why}", path.display()));
             let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-            // Both the CA's key and the key that encrypts all secrets are in files named root.key. Do not upload the
-            // latter by mistake.
+            // Two files are named root.key: one holds the CA's key, and the other holds the key that encrypts all
+            // secrets. Only the CA's key is in PEM format, so this check prevents an upload of the wrong file.
             if !text.contains("PRIVATE KEY-----") {
                 let fix = "use root.key in the `ca` folder, not the one next to that folder";
                 return Err(unusable("it holds no PEM private key".to_owned()).fix(fix));

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, col, pairs, plain, table, time, to_the_second};
 
-/// How much of a fingerprint a table shows.
+/// How many characters of a fingerprint a table shows.
 const FINGERPRINT_CHARS: usize = 16;
 
 #[derive(Debug, Serialize)]
@@ -67,7 +67,9 @@ impl From<v1::ca::Behind> for Behind {
             }
             (None, v1::Role::Node) => "to be running, with identity.ca writable".to_owned(),
             (None, v1::Role::Agent) => "to be running with PostgreSQL up, and newer than 0.1".to_owned(),
-            (None, v1::Role::Service) => "to be running, or `reeve ca sync` with its files".to_owned(),
+            (None, v1::Role::Service) => {
+                "to be running, or a `reeve ca sync` with its certificate files".to_owned()
+            }
             (None, _) => "to run `reeve ca sync`".to_owned(),
         };
         Behind { role: plain(behind.role().as_str_name(), "ROLE_"), name: behind.name, needs }
@@ -84,14 +86,17 @@ impl Certificate {
 impl Show for Status {
     fn page(&self) -> Page {
         let (stage, step) = match self.stage.as_str() {
-            "trusting" => ("both roots are trusted, and the old one issues", "switch"),
-            "issuing" => ("both roots are trusted, and the new one issues", "finish"),
-            "reverting" => ("both roots are trusted, and the old one issues again", "revert"),
+            "trusting" => ("both roots are trusted, and the old one issues certificates", "switch"),
+            "issuing" => ("both roots are trusted, and the new one issues certificates", "finish"),
+            "reverting" => ("both roots are trusted, and the old one issues certificates again", "revert"),
             _ => ("none", ""),
         };
         let renewal = match (&self.renews, self.has_root_key) {
             (Some(at), _) => format!("automatic, at {}", to_the_second(at)),
-            (None, true) => "none, because the root expires with it; run `reeve ca rotate start`".to_owned(),
+            (None, true) => {
+                "none, because the root expires together with the issuing CA; run `reeve ca rotate start`"
+                    .to_owned()
+            }
             (None, false) => {
                 "not automatic; run `reeve ca renew --root-key ca/root.key --keep-key`".to_owned()
             }
@@ -106,8 +111,8 @@ impl Show for Status {
         if !step.is_empty() {
             let when = match (self.ready, self.behind_count) {
                 (true, _) => String::new(),
-                (false, 0) => ", once every process has had time to check".to_owned(),
-                (false, count) => format!(", once {count} more have caught up"),
+                (false, 0) => ", once every process has had time to notice the change".to_owned(),
+                (false, count) => format!(", once {count} more identities have caught up"),
             };
             lines.push(("next", format!("reeve ca rotate {step}{when}")));
         }

@@ -22,19 +22,22 @@ use crate::session::Session;
   reeve cdc create --channel ehr --to tls://bus.example:4222/ehr.changes --region vn --mask rules.toml
 
 An admin must have allowed the sink's host. An HTTP sink's signing secret is shown only once.
-In a group that release 0.2 or earlier created, the first stream needs one restart of PostgreSQL."
+If the group was created by release 0.2 or earlier, PostgreSQL must restart once before the first stream can run."
 )]
 pub struct Create {
     /// The tenant's id or slug
     #[arg(group = "source")]
     tenant: Option<String>,
-    /// Every tenant of this schema channel, also later ones, but no clones
+    /// Stream every current and future tenant of this schema channel, except clones
     #[arg(long, group = "source")]
     channel: Option<String>,
-    /// https://HOST/PATH, or nats:// or tls://HOST:PORT[,HOST:PORT]/SUBJECT; credentials in it are stored encrypted
+    /// The sink's URL: https://HOST/PATH, or a NATS URL.
+    ///
+    /// A NATS URL is nats:// or tls://, followed by HOST:PORT[,HOST:PORT]/SUBJECT. Credentials in the URL are stored
+    /// encrypted.
     #[arg(long = "to", value_name = "URL", env = "REEVE_SINK_URL", hide_env_values = true)]
     sink_url: String,
-    /// The region that the sink is in [default: the only one that the tenant allows]
+    /// The region that the sink is in [default: the tenant's only allowed region]
     #[arg(long)]
     region: Option<String>,
     #[command(flatten)]
@@ -44,7 +47,7 @@ pub struct Create {
     /// Only these tables, as TABLE or SCHEMA.TABLE [default: all]
     #[arg(long, value_name = "TABLE", value_delimiter = ',', num_args = 1..)]
     tables: Vec<String>,
-    /// A file of masking rules; every column needs one
+    /// A file of masking rules; every column needs a rule
     #[arg(long, value_name = "RULES")]
     mask: Option<PathBuf>,
     #[command(flatten)]
@@ -87,7 +90,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
         session.complain(&format!(
             "warning: nothing is sent from group {group} until its PostgreSQL has restarted with wal_level = logical. \
-             That briefly disconnects all its tenants. Wait for its maintenance window if it has one, or run: \
+             The restart briefly disconnects all its tenants. Wait for the group's maintenance window if it has one, or run: \
              reeve group restart {group}"
         ));
     }
@@ -97,8 +100,9 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
 /// Polls and updates `stream` until it is refused or all its tenants are checked. Returns the tenants' streams.
 async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
     loop {
-        // A channel's stream has one member stream per tenant. A refusal removes the members, so read them first.
-        // In the other order, an empty list could be mistaken for success.
+        // A channel's stream has one member stream per tenant, and a refusal removes the members. Read the members
+        // before the channel's stream. Otherwise a refusal between the two reads would go unnoticed, and the empty
+        // list would look like success.
         let is_channel = !stream.channel.is_empty();
         let mut members = match is_channel {
             true => list(session, "", &stream.id).await?,
@@ -108,8 +112,8 @@ async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec
         if !is_channel {
             members.push(stream.clone());
         }
-        // If no tenant was accepted, the registry removes a refused stream by itself, which clears `sink`.
-        // Wait for that.
+        // If a stream is refused before any tenant was accepted, the registry removes the stream by itself. Wait for
+        // that removal, which clears `sink`.
         let is_final = stream.sink.is_empty() || stream.accepted;
         if (stream.state() == StreamState::Refused && is_final) || members.iter().all(is_settled) {
             return Ok(members);
@@ -124,12 +128,12 @@ fn is_settled(stream: &v1::Stream) -> bool {
 }
 
 fn not_checked(exit: Exit, id: &str) -> Failure {
-    let why = "the stream exists, but its tables were not checked yet; it is removed if they are refused";
+    let why = "the stream exists, but its tables were not checked yet; the stream is removed if the tables are refused";
     Failure::new(exit, format!("stopped waiting for stream {id}"), why).fix(format!("reeve cdc status {id}"))
 }
 
-/// The error for a refused stream. The registry has already removed the stream, unless it is a channel's stream and
-/// another tenant was accepted first.
+/// Builds the error for a refused stream. Usually the registry has already removed the stream. The exception is a
+/// channel's stream in which another tenant was accepted first, so this function removes such a stream.
 async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     let (id, why) = (&stream.id, stream.detail);
     if stream.channel.is_empty() {

@@ -10,10 +10,10 @@ use crate::commands::tenant;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// The most streams that a clause names. The rest are counted.
+/// The maximum number of streams that a message lists by id. Further streams are only counted.
 const NAMED_MAX: usize = 3;
 
-/// What happens to the tenants.
+/// The change that a command would make to tenants.
 pub enum Change<'a> {
     /// Pairs of a tenant's id or slug and its target group. The group is empty if it is not known yet.
     Move(Vec<(&'a str, &'a str)>),
@@ -44,7 +44,7 @@ impl<'a> Change<'a> {
     }
 
     /// Describes the effects as clauses that each begin with "; ".
-    /// Empty if no stream is affected, or outside a dry run.
+    /// Returns an empty string if no stream is affected, or if this is not a dry run.
     pub async fn clauses(self, session: &Session, trial: DryRunArgs) -> String {
         if !trial.dry_run {
             return String::new();
@@ -111,11 +111,12 @@ fn migration(streams: &[&v1::Stream]) -> Vec<String> {
     let masked: Vec<&v1::Stream> = streams.iter().copied().filter(|stream| stream.masked).collect();
     let resent =
         "would send a table again if a migration rewrites or renames it or changes its key (not checked)";
-    let stopped = "would stop at a new column without a masking rule (not checked) until `reeve cdc set --mask` gives it one";
+    let stopped = "would stop at a new column without a masking rule (not checked) until `reeve cdc set --mask` adds the rule";
     clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
 }
 
-/// A clause saying that the group must, or may have to, restart before it can run streams. `None` if it need not.
+/// A clause that warns that the group needs a restart before it can run streams, or that this could not be checked.
+/// `None` if no restart is needed.
 async fn restart(session: &Session, group: &str) -> Option<String> {
     let levels = wal_levels(session, group).await.unwrap_or_default();
     if levels.iter().flatten().any(|level| level != "logical") {

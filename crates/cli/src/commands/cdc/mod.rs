@@ -18,7 +18,7 @@ use crate::session::Session;
 
 /// How often a command asks whether the agents have checked the tables.
 const POLL: Duration = Duration::from_millis(250);
-/// A stream that has waited this long counts as down.
+/// `reeve cdc status` fails if a stream has been blocked for this long, for example by an open transaction.
 const WAITING_SECONDS_MAX: u64 = 60;
 
 #[derive(Debug, Args)]
@@ -33,12 +33,12 @@ enum Verb {
     /// List the streams
     #[command(after_help = "Examples:\n  reeve cdc ls\n  reeve cdc ls cho-ray -o wide")]
     Ls {
-        /// Only those of this tenant
+        /// Only the streams of this tenant
         tenant: Option<String>,
     },
     /// Show a stream's state, position and lag
     #[command(
-        after_help = "Examples:\n  reeve cdc status cdc_0123456789ab\n  reeve cdc status cho-ray\n\nExits with 10 if the stream is failing, refused, stopped or not reported, or has waited for a minute."
+        after_help = "Examples:\n  reeve cdc status cdc_0123456789ab\n  reeve cdc status cho-ray\n\nExits with 10 if the stream is failing, refused, stopped or not reported, or has been blocked for a minute."
     )]
     Status {
         /// The stream's id, or a tenant that has one stream
@@ -47,7 +47,7 @@ enum Verb {
     Set(Box<set::Set>),
     /// Stop sending, and keep the changes for later
     #[command(
-        after_help = "Examples:\n  reeve cdc pause cdc_0123456789ab\n\nThe server keeps only so much WAL. After that, the stream continues with a gap event and a new snapshot."
+        after_help = "Examples:\n  reeve cdc pause cdc_0123456789ab\n\nThe server keeps a limited amount of WAL for a paused stream. If that limit is exceeded, the stream continues with a gap event and a new snapshot."
     )]
     Pause(Target),
     /// Continue a paused stream
@@ -145,7 +145,8 @@ async fn status(session: &Session, id: &str) -> Result<(), Failure> {
     Err(Failure::new(Exit::Found, what, status.stream.detail))
 }
 
-/// The id of the stream that `text` names. No tenant's id or slug begins like a stream's id.
+/// Finds a stream's id. `text` is either that id, or a tenant that has one stream. The two cannot be confused, because
+/// a tenant's id or slug never begins with `cdc_`.
 async fn find(session: &Session, text: &str) -> Result<String, Failure> {
     let text = text.trim().to_ascii_lowercase();
     if text.starts_with("cdc_") {

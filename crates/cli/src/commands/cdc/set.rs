@@ -20,15 +20,17 @@ use crate::session::Session;
   reeve cdc set cho-ray --to https://billing.example/v2/changes
   reeve cdc set cho-ray --add-tables payment --mask rules.toml
 
-The stream keeps its position and its pseudonyms. Only added tables, and those whose rules differ, are sent again.
+The stream keeps its position and its pseudonyms. A table's rows are sent in full only if the table was added or its masking rules changed.
 A new sink gets no snapshot unless you run `reeve cdc resnapshot`. Exits with 4 if the agent refuses the tables.")]
 pub struct Set {
     /// The stream's id, or a tenant that has one stream
     stream: String,
-    /// Another sink, as for `cdc create`; `-` reads the URL from REEVE_SINK_URL
+    /// The new sink's URL, as in `cdc create`; `-` reads it from REEVE_SINK_URL
     #[arg(long = "to", value_name = "URL")]
     sink_url: Option<String>,
-    /// The region that the sink is in [default: as before, or for another host the only one that the tenant allows]
+    /// The region that the sink is in.
+    ///
+    /// By default the region is unchanged. If the sink's host changes, the default is the tenant's only allowed region.
     #[arg(long)]
     region: Option<String>,
     #[command(flatten)]
@@ -41,7 +43,7 @@ pub struct Set {
     /// Make a new signing secret, and show it once
     #[arg(long)]
     rotate_secret: bool,
-    /// For how long the former secret also signs, such as 7d or 0s [default: 24h]
+    /// How long to also sign with the old secret, such as 7d or 0s [default: 24h]
     #[arg(long, value_name = "DURATION", requires = "rotate_secret", value_parser = overlap)]
     overlap: Option<Duration>,
     /// Send only these tables, as TABLE or SCHEMA.TABLE
@@ -123,7 +125,7 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     waited?;
     if stream.sink != before.sink {
         session.say(&format!(
-            "the new sink gets the changes from the stream's position; if it lacks the earlier rows, run: \
+            "the new sink gets the changes from the stream's position; if the sink lacks the earlier rows, run: \
              reeve cdc resnapshot {id}"
         ));
     }

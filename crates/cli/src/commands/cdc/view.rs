@@ -1,11 +1,11 @@
-//! How streams are printed.
+//! Output for change streams.
 
 use reeve_client::v1;
 use serde::Serialize;
 
 use crate::output::{self, Page, Show, bytes, col, cut, pairs, plain, table, time, to_the_second, wide};
 
-/// The most tables that are named for a stream. The rest are counted.
+/// The maximum number of table names that are shown for a stream. Further tables are only counted.
 const TABLES_SHOWN_MAX: usize = 10;
 
 #[derive(Serialize)]
@@ -18,7 +18,7 @@ pub(super) struct Stream {
     group: String,
     sink: String,
     region: String,
-    /// A list of streams has only the first 200 tables of each.
+    /// When streams are listed, this field has only the stream's first 200 tables.
     tables: Vec<String>,
     table_count: usize,
     masked: bool,
@@ -154,7 +154,7 @@ impl Streams {
 
 impl Show for Stream {
     fn page(&self) -> Page {
-        // A refused stream keeps only the reason for the refusal.
+        // A refused stream keeps only the reason for the refusal, so it has no sink or tables to show.
         let has_sink = !self.sink.is_empty();
         let of_sink = |text: String| if has_sink { text } else { String::new() };
         pairs([

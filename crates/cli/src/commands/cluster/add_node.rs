@@ -30,7 +30,7 @@ pub struct AddNode {
     /// Address at which clients reach the node
     #[arg(long, value_name = "HOST:PORT")]
     api: String,
-    /// Address at which other nodes reach it
+    /// Address at which other nodes reach the node
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
     /// Address for /livez, /readyz and /metrics
@@ -107,7 +107,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
         Failure::error(format!("{} was not written", token_file.display()), error.to_string())
     })?;
     session.say(&format!(
-        "copy {} and root.key to the node's machine; the token can be used once, until {}; then run there:",
+        "copy {} and root.key to the node's machine; the token can be used once, until {}; then run these commands on that machine:",
         dir.display(),
         prepared.token_expire_time
     ));

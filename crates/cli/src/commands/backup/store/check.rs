@@ -52,7 +52,7 @@ impl Show for Added {
     }
 }
 
-/// Runs the tests of the store `name`, and fails if a member cannot use it.
+/// Asks the region's members to test the store `name`. Fails if a member cannot use the store.
 pub(super) async fn run(
     session: &Session,
     request: &v1::AddStoreRequest,
@@ -81,7 +81,7 @@ pub(super) async fn run(
         let check = check.map_err(refused(NOT_ADDED))?.into_inner();
         if check.check_id != id {
             let failure = Failure::error(NOT_ADDED, "another command is adding the same store");
-            return Err(failure.fix("wait for that one, then try again"));
+            return Err(failure.fix("wait for that command to finish, then try again"));
         }
         if check.members.iter().all(|member| member.state() != State::Pending) {
             return conclude(check.members);
@@ -93,14 +93,14 @@ pub(super) async fn run(
 fn conclude(members: Vec<v1::MemberStoreCheck>) -> Result<Vec<MemberCheck>, Failure> {
     let failed: Vec<_> = members.iter().filter(|member| member.state() == State::Failed).collect();
     if let [first, others @ ..] = failed.as_slice() {
-        let mut why = format!("its test failed on {}: {}", first.member, first.detail);
+        let mut why = format!("the store's test failed on {}: {}", first.member, first.detail);
         if !others.is_empty() {
             let names: Vec<_> = others.iter().map(|other| other.member.as_str()).collect();
             why = format!("{why}; it also failed on {}", names.join(", "));
         }
         let fix = match first.detail.starts_with(CANNOT_ARCHIVE_WAL) {
             true => {
-                "correct that, or do without point-in-time recovery with --pitr-days 0; nothing was changed"
+                "correct that, or add --pitr-days 0 to turn off point-in-time recovery; nothing was changed"
             }
             false => "correct that and try again; nothing was changed",
         };

@@ -25,24 +25,26 @@ pub enum Verb {
     Rm(Remove),
 }
 
-/// Add a store for a region's backups, or change the keys and options of one
+/// Add a store for a region's backups, or change a store's keys and options
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier ones stay where they are. Every database host of the region must have a folder mounted at the same path, writable by the agent and by PostgreSQL's user."
+    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier backups stay where they are. If the store is a folder, it must be mounted at the same path on every database host of the region. Both the agent and PostgreSQL's user must be able to write to it."
 )]
 pub struct Add {
     /// A folder, or s3://bucket/prefix
     url: String,
-    /// The region whose backups it holds
+    /// The region whose backups the store holds
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// Its name; the region's by default
+    /// The store's name; by default the region's name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Point-in-time recovery window in days, 7 by default; 0 archives no WAL
     #[arg(long, value_name = "N")]
     pitr_days: Option<u32>,
-    /// Make it a copy of this store, from which restores read if that one fails
+    /// Make the new store a copy of STORE.
+    ///
+    /// If STORE fails, restores read from the copy.
     #[arg(long, value_name = "STORE", requires = "name", conflicts_with = "pitr_days")]
     copy_of: Option<String>,
     /// Do not test the store first
@@ -92,7 +94,10 @@ pub(crate) struct Bucket {
 pub struct Remove {
     /// The store's name
     store: String,
-    /// Remove it even if it holds backups. Its copy takes its place; only `reeve backup extract` can read backups that were not copied
+    /// Remove the store even if it holds backups.
+    ///
+    /// If the store has a copy, the copy replaces it. Backups that were not copied can then be read only with `reeve
+    /// backup extract`.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -170,8 +175,8 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, Added { store, checks })
 }
 
-/// Prints a note if the region's backups were copied so far, but the store that now receives them has no copy.
-/// A copy mirrors one particular store, so it does not cover a store that is added later.
+/// Prints a note if an earlier store of the region has a copy, but the added store, which receives the new backups,
+/// has no copy. A copy mirrors one particular store, so it does not cover a store that is added later.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);
@@ -277,7 +282,7 @@ pub(crate) fn open(
     Store::open_with(location, &settings, &inline)
 }
 
-/// Tests a bucket from this machine, for when no member could test it.
+/// Tests a bucket from this machine. This is the fallback when no member has tested the bucket.
 async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) -> Result<(), Failure> {
     let name = format!("check-{}", reeve_client::request_id());
     let checked = async { open(location, options, Some(keys))?.check(&name, false).await };

@@ -1,4 +1,4 @@
-//! Derives the cluster's problems from its nodes' status, each with a suggested fix.
+//! Finds the cluster's problems in the status that its nodes report, and suggests a fix for each problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::commands::cluster::node_status::{ClusterView, votes};
 use crate::output::{ago_ms, bytes};
 
-/// A follower that is more log entries behind than this is reported as lagging.
+/// A follower is reported as lagging if it is behind by more than this many log entries.
 const LAG_MAX: u64 = 1_000;
 /// A follower that has not answered the leader for this long is reported. It normally answers several times a second.
 const SILENT_MAX_MS: u64 = 10_000;
@@ -18,10 +18,10 @@ const SILENT_MAX_MS: u64 = 10_000;
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A CA certificate is reported this long before it expires. The margin covers a fleet that is switched off for 60
-/// days, and still leaves the operator time to act.
+/// A CA certificate is reported this long before it expires. Even if the fleet is switched off for 60 of these days,
+/// the operator still has time to act.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
-/// A node is reported if it last verified its audit log longer ago than this. Nodes normally verify it twice a day.
+/// A node is reported if it has not verified its audit log for this long. Nodes normally verify the log twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -103,7 +103,7 @@ impl AlarmList {
                 "quorum_lost",
                 0,
                 what,
-                "start the others, or free space on their disks",
+                "start the other voters, or free space on their disks",
             );
         } else if well == quorum && voters > 2 {
             let what = format!("{well} of {voters} voters are healthy: one more failure stops all writes");
@@ -114,7 +114,7 @@ impl AlarmList {
         }
         if voters > 2 && voters.is_multiple_of(2) {
             let what = format!("{voters} voters tolerate no more failures than {} do", voters - 1);
-            self.add(Level::Note, "even_voters", 0, what, "add one, or remove one");
+            self.add(Level::Note, "even_voters", 0, what, "add or remove one voter");
         }
         self.backup(picture);
         self.differed(picture);
@@ -130,8 +130,7 @@ impl AlarmList {
             .min();
         if let Some(ago) = last.filter(|ago| *ago < DAY) {
             let what = format!("the nodes' state diverged {} ago", length(ago));
-            let fix =
-                "a node that stopped because of it logged the reason; docs/runbooks/RegistryStateDiverged.md";
+            let fix = "if a node stopped because of the divergence, its log has the reason; docs/runbooks/RegistryStateDiverged.md";
             self.add(Level::Warning, "differed", 0, what, fix);
         }
     }
@@ -139,7 +138,7 @@ impl AlarmList {
     fn backup(&mut self, picture: &ClusterView) {
         let stats = || picture.answers.values().flatten().filter_map(|response| response.vitals.as_ref());
         let Some(every) = stats().filter_map(|stats| stats.backup_every).map(ago_ms).max() else {
-            let fix = "schedule them with [backup], see docs/guides/disaster-recovery.md";
+            let fix = "schedule backups with [backup]; see docs/guides/disaster-recovery.md";
             self.add(Level::Note, "no_backup", 0, "no backup is scheduled".to_owned(), fix);
             return;
         };
@@ -310,7 +309,13 @@ impl AlarmList {
         match stats.audit_read_time.map(|time| age(time, now)) {
             None => {
                 let what = "has not verified its audit log since it started".to_owned();
-                self.add(Level::Note, "audit_unread", id, what, "it does so one minute after starting");
+                self.add(
+                    Level::Note,
+                    "audit_unread",
+                    id,
+                    what,
+                    "a node verifies its audit log one minute after starting",
+                );
             }
             Some(old) if old > AUDIT_AGE_MAX => {
                 let what = format!("last verified its audit log {} ago", length(old));

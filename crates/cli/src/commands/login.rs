@@ -20,24 +20,26 @@ use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
 
-/// The polling interval if the provider specifies none, and the increase after `slow_down` (RFC 8628).
+/// The default polling interval. Each `slow_down` response also lengthens the interval by this much (RFC 8628).
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Sign in with your organization's identity provider
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve login --nodes n1.example:7400 --ca root.crt --name hospital\n  reeve login\n\nWithout --nodes and --ca, those of the context NAME or of the current context are used.\nThe context becomes the current one. An enrolled identity is never replaced."
+    after_help = "Examples:\n  reeve login --nodes n1.example:7400 --ca root.crt --name hospital\n  reeve login\n\nWithout --nodes and --ca, their values come from the context that --name names, or else from the current context.\nThe saved context becomes the current context. An enrolled identity is never replaced."
 )]
 pub struct Login {
-    /// The context to write; by default the current one if it is from `reeve login`, otherwise a new one
+    /// The context to write
+    ///
+    /// The default is the current context if `reeve login` created it. Otherwise a separate context is written.
     #[arg(long, value_name = "CONTEXT")]
     name: Option<String>,
-    /// Only print the provider's page, without starting a browser
+    /// Print the URL of the sign-in page, but do not start a browser
     #[arg(long)]
     no_browser: bool,
 }
 
-/// Which cluster to sign in to, and where its certificate goes.
+/// The cluster to sign in to, and the place to save the session's certificate.
 struct Target {
     name: String,
     nodes: Vec<String>,
@@ -81,7 +83,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     session.print(&SignIn::from(finished.session.unwrap_or_default()))
 }
 
-/// Polls until the person has answered or the code expires.
+/// Polls until the user has confirmed or refused the sign-in, or until the code expires.
 async fn wait(
     api: &Api,
     started: &v1::StartDeviceSignInResponse,
@@ -153,7 +155,7 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
     Ok(Target { name, nodes, root_pem, dir })
 }
 
-/// Certificate, key and root.
+/// The paths of the certificate, its key and the root certificate.
 fn files_of(dir: &Path) -> [PathBuf; 3] {
     ["client.crt", "client.key", "root.crt"].map(|name| dir.join(name))
 }

@@ -1,7 +1,7 @@
-//! One module for each noun that the user types, with its arguments, its calls and its views.
+//! The commands of `reeve`. Each top-level command has a module with its arguments, its API calls and its output.
 //!
-//! A verb's code is in its noun's module: `reeve group drain` is in `group`. Only `app` and other commands import
-//! these modules.
+//! A subcommand is in the module of its parent command. For example, `reeve group drain` is in `group`. Only `app` and
+//! other commands import these modules.
 
 pub(crate) mod alert;
 pub(crate) mod allowed_host;

@@ -46,17 +46,17 @@ enum Verb {
     Retry(ChangeArgs),
     /// Show or set how many operations may run at once; the others are queued
     #[command(
-        after_help = "Examples:\n  reeve op limits\n  reeve op limits --per-server 4\n  reeve op limits --per-server 16 --per-region 128\n\nRunning operations continue. An operation that is waiting for an operator or for clients is not counted."
+        after_help = "Examples:\n  reeve op limits\n  reeve op limits --per-server 4\n  reeve op limits --per-server 16 --per-region 128\n\nLowering a limit does not stop running operations. An operation does not count toward the limits while it waits for an operator or for clients."
     )]
     Limits(LimitsArgs),
 }
 
 #[derive(Debug, Args)]
 struct LimitsArgs {
-    /// On any one server, 1 to 64
+    /// How many operations may run at once on one server, 1 to 64
     #[arg(long, value_name = "N")]
     per_server: Option<u32>,
-    /// In any one region, 1 to 1000
+    /// How many operations may run at once in one region, 1 to 1000
     #[arg(long, value_name = "N")]
     per_region: Option<u32>,
     #[command(flatten)]
@@ -71,10 +71,10 @@ struct OperationArg {
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// Only those of this tenant (id or slug)
+    /// Only the operations of this tenant (id or slug)
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// Only those in this state
+    /// Only the operations in this state
     #[arg(long, value_enum)]
     state: Option<State>,
     /// Maximum number to list
@@ -201,13 +201,14 @@ async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.operations().retry_operation(session.ask(request)).await?.into_inner();
-    // A retry continues in the same direction: for an operation that was being undone, success means undone.
+    // If the operation got stuck while it was being undone, the retry continues the undo. The expected outcome is
+    // then `Undone`.
     let turned_back = answer.operation.as_ref().is_some_and(|o| o.state() == operation::State::Undoing);
     let goal = if turned_back { ExpectedOutcome::Undone } else { ExpectedOutcome::Done };
     change(session, would, answer.operation, &args.trial, &args.wait, goal).await
 }
 
-/// Waits for an operation that was changed. A dry run only prints it.
+/// Waits for an operation that was just cancelled or retried. In a dry run, only prints the operation.
 async fn change(
     session: &Session,
     would: String,

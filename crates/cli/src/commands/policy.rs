@@ -35,7 +35,7 @@ enum Verb {
     after_help = "Examples:\n  reeve policy apply production.cedar\n  reeve policy apply rules.cedar --name office-only --dry-run\n\ndocs/guides/policies.md has examples."
 )]
 struct ApplyArgs {
-    /// The file
+    /// The file with the Cedar rules
     file: PathBuf,
     /// The policy's name [default: the file's name without its extension]
     #[arg(long)]
@@ -67,7 +67,7 @@ struct RmArgs {
     trial: DryRunArgs,
 }
 
-/// Show whether the role and the policies allow an action
+/// Show whether a principal's role and the policies allow an action
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve policy check tenant.delete --tenant cho-ray\n  reeve policy check tenant.export --tenant cho-ray --principal vera --group dba --source 10.1.2.3\n\nExits with 10 if the action is forbidden or needs approval."
@@ -81,13 +81,13 @@ struct CheckArgs {
     /// Check for this person or service instead of you
     #[arg(long)]
     principal: Option<String>,
-    /// Assume this group of the identity provider; repeatable
+    /// Assume membership of this group at the identity provider; may be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Assume this source address
     #[arg(long, value_name = "IP")]
     source: Option<String>,
-    /// Assume a sign-in of this age, such as 20m
+    /// Assume that the sign-in was this long ago, such as 20m
     #[arg(long, value_name = "DURATION", value_parser = session::duration)]
     sign_in_age: Option<Duration>,
 }
@@ -151,7 +151,8 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Prints a policy. Table output is the unchanged text, so that it can be edited and applied again.
+/// Prints a policy or the schema. In the table formats, the text is printed unchanged, so that the user can edit a
+/// policy and apply it again.
 fn print_text(session: &Session, name: &str, text: String) -> Result<(), Failure> {
     use crate::output::format::OutputFormat::{Table, Wide};
     match session.form() {

@@ -25,7 +25,7 @@ use crate::wait::WaitArgs;
     subcommand_negates_reqs = true,
     group = ArgGroup::new("source").args(["backup", "time"]),
     group = ArgGroup::new("what").required(true).multiple(true).args(["backup", "time", "mask"]),
-    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --time '10 minutes ago' --as cho-ray-copy\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore cho-ray --as cho-ray-test --mask mask.toml --expire-after 7d\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --time '10 minutes ago' --as cho-ray-copy\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore cho-ray --as cho-ray-test --mask mask.toml --expire-after 7d\n  reeve restore undo cho-ray\n\nThe data is loaded into a separate database and verified while the tenant stays in use. Then the tenant's sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
 )]
 pub struct Restore {
     /// The tenant's id or slug
@@ -34,7 +34,10 @@ pub struct Restore {
     /// A backup's id, or `latest`, which is the default with --mask
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// A time with an offset or a zone, a time ago such as '10m ago', or `latest`; `reeve backup ls TENANT` shows which times can be restored
+    /// The point in time to restore to
+    ///
+    /// Give a time with an offset or a zone, a relative time such as '10m ago', or `latest`. `reeve backup ls TENANT`
+    /// shows which times can be restored.
     #[arg(long, value_name = "TIMESTAMP")]
     time: Option<TimeArg>,
     /// Restore into a new tenant with this slug, and leave the original as it is
@@ -94,7 +97,8 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     let Some(verb) = args.verb.take() else {
         return restore(args, session).await;
     };
-    // Refuse flags that come before the subcommand: ignoring a --dry-run there would make the change.
+    // Refuse flags that come before the subcommand, because the subcommand would ignore them. If it ignored
+    // --dry-run, it would really make the change.
     let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm].iter().any(|given| given.is_some());
     if has_own
         || args.time.is_some()
@@ -124,7 +128,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
         (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
-        // Resolve `latest` to an id now. Otherwise a backup that finishes after the confirmation would be restored.
+        // Resolve `latest` to an id now. Otherwise a backup that finishes after the user has confirmed would be restored instead of the confirmed backup.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
             let point = format!("{} (backup {})", to_the_second(&time(backup.data_time)), backup.id);

@@ -24,7 +24,7 @@ use crate::session::Session;
 
 const INVITATION_BYTES_MAX: u64 = 1 << 20;
 const CONFIG_HEADER: &str = "# Written by `reeve host join`. You may edit it; it is never overwritten.\n";
-/// An existing configuration is kept if it matches the invitation in these keys.
+/// The keys in which an existing configuration must match the invitation. If any of them differs, the join fails.
 const IDENTIFYING: [&str; 9] = [
     "cluster",
     "advertise.api",
@@ -43,12 +43,14 @@ const IDENTIFYING: [&str; 9] = [
     after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
 )]
 pub struct Join {
-    /// The invitation; standard input by default
+    /// The invitation file; standard input by default
     file: Option<PathBuf>,
-    /// Keep the configuration and the data in this folder, as the current user, and start nothing
+    /// Keep the configuration and the data in this folder
+    ///
+    /// The files belong to the current user, and no service is started.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Nodes: where to keep the root key, instead of next to the configuration
+    /// Where a node keeps the root key; by default next to the configuration
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// Do not enable and start the systemd service
@@ -64,10 +66,9 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         Role::FirstNode { .. } | Role::Node { .. } => Service::Registry,
     };
     if args.dir.is_none() && !args.no_start && get(&invitation.settings, "external.password_env").is_some() {
-        let why =
-            "the invitation takes the password from a variable, and a systemd service does not inherit one";
+        let why = "the password is in an environment variable, which a systemd service does not inherit";
         return Err(Failure::usage("this host was not set up", why).fix(
-            "invite it with --password-file; or join with --no-start, and give the service an EnvironmentFile",
+            "invite this host with --password-file; or join with --no-start and give the service an EnvironmentFile",
         ));
     }
     let absolute = |path: &PathBuf| std::path::absolute(path).map_err(anyhow::Error::from);
@@ -100,8 +101,9 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
         host.keep_root_key(root_key)?;
     }
-    // The join checks an external server, so it needs the configuration and the server's CA on disk. `on_trial` lists
-    // the files to remove if the join fails, so that they do not conflict with a corrected invitation.
+    // An external agent checks its server during the join, so the configuration and the server's CA must be on disk
+    // first. `on_trial` lists the files to remove if the join fails. Otherwise they would conflict with a corrected
+    // invitation.
     let mut on_trial = Vec::new();
     if let Role::ExternalAgent { server_ca, .. } = &invitation.role {
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
@@ -167,7 +169,7 @@ fn existing_config(path: &Path, invited: &Table) -> Result<Option<Table>, Failur
     }
 }
 
-/// This machine, with the configuration that it has or is about to get.
+/// This machine and its configuration, which may not be written to disk yet.
 struct Host {
     layout: Layout,
     program: PathBuf,
@@ -175,7 +177,7 @@ struct Host {
 }
 
 impl Host {
-    /// Whether this host already has an identity that it can start with.
+    /// Whether this host has already joined, and its service can start with the existing identity.
     fn is_member(&self, role: &Role) -> Result<bool, Failure> {
         let data_dir = self.path("data_dir")?;
         let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
@@ -197,8 +199,9 @@ impl Host {
         Ok(identity.load().is_ok() && !identity.has_expired())
     }
 
-    /// Fails if the agent should not create a new PostgreSQL instance, or could not start it. Runs before the token is
-    /// spent.
+    /// Checks that the agent can create a PostgreSQL instance, if the data directory holds none. Fails if the agent is
+    /// its group's primary, or if the address or port is unavailable. This check runs before the join uses up the
+    /// token.
     fn check_postgres(&self, role: &Role) -> Result<(), Failure> {
         let Role::Agent { is_primary, .. } = role else {
             return Ok(());
@@ -210,7 +213,7 @@ impl Host {
         if *is_primary {
             return Err(conflict(
                 format!("this agent is its group's primary, but {} holds no data", data_dir.display()),
-                "mount its disk; or wait for a standby to take over (`reeve group get`), and invite it again",
+                "mount the data disk; or wait for a standby to take over (`reeve group get`), and invite this host again",
             ));
         }
         let port = get(&self.config, "postgres.port").and_then(Value::as_integer);
@@ -224,7 +227,7 @@ impl Host {
             )),
             Err(ErrorKind::AddrNotAvailable) => Err(conflict(
                 format!("{listen} is not an address of this machine"),
-                "check that this is the right host; behind NAT, invite it with --bind 0.0.0.0",
+                "check that this is the right host; if it is behind NAT, invite it with --bind 0.0.0.0",
             )),
             _ => Ok(()),
         }
@@ -249,7 +252,7 @@ impl Host {
         }
     }
 
-    /// Writes the provider's CA if its file is missing. Returns the path only if it wrote the file.
+    /// Writes the external server's CA file if the file is missing. Returns the path only if this call wrote the file.
     fn keep_server_ca(&self, pem: &str, is_config_new: bool) -> Result<Option<PathBuf>, Failure> {
         let path = self.path("external.ca_file")?;
         if !path.exists() {
@@ -265,7 +268,7 @@ impl Host {
         }
     }
 
-    /// Reports the invitation's settings that an existing configuration overrides.
+    /// Reports each setting of the invitation that is ignored because the existing configuration differs.
     fn report_kept_settings(
         &self,
         invitation: &Invitation,
@@ -309,7 +312,7 @@ impl Host {
             Role::Node { token, .. } => (token, "seeds.api"),
             Role::Agent { token, .. } | Role::ExternalAgent { token, .. } => (token, "registry.nodes"),
         };
-        // Use the invitation's nodes. An existing configuration may list nodes that are gone, or none.
+        // Use the invitation's nodes. An existing configuration may list nodes that are gone, or no nodes at all.
         let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;
         let run = || {
             let mut child = Command::new(&self.program)
@@ -333,7 +336,7 @@ impl Host {
         }
         let why = String::from_utf8_lossy(&output.stderr);
         let failure = Failure::error("this host has not joined", why.trim().trim_start_matches("Error: "));
-        Err(failure.fix("run the command again, with a new invitation if this one is used or has expired"))
+        Err(failure.fix("run the command again; get a new invitation if this one is used up or has expired"))
     }
 
     fn path(&self, key: &str) -> Result<PathBuf, Failure> {

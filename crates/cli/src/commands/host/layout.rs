@@ -18,7 +18,7 @@ use crate::failure::Failure;
 pub enum Service {
     Registry,
     Agent,
-    /// The agent of an external group, which runs no PostgreSQL.
+    /// The agent of an external group. This agent does not run PostgreSQL itself.
     ExternalAgent,
 }
 
@@ -61,12 +61,12 @@ pub struct Layout {
     pub root_key: PathBuf,
     state_dir: PathBuf,
     socket_dir: PathBuf,
-    /// The service's user and group id. `None` if it runs as this process's user.
+    /// The user id and group id of the service. `None` if the service runs as the current user.
     pub owner: Option<(u32, u32)>,
 }
 
 impl Layout {
-    /// The paths and users of the units in `deploy/systemd`.
+    /// The layout for a system service, with the paths and users that the units in `deploy/systemd` expect.
     pub fn system(service: Service) -> Result<Layout, Failure> {
         let (name, user) = (service.name(), service.user());
         if !geteuid().is_root() {
@@ -87,7 +87,7 @@ impl Layout {
         })
     }
 
-    /// Everything in one folder, as the current user.
+    /// The layout for `--dir`. All files are in one folder and belong to the current user.
     pub fn in_folder(service: Service, dir: PathBuf) -> Layout {
         Layout {
             service,
@@ -99,7 +99,7 @@ impl Layout {
         }
     }
 
-    /// The settings that name paths.
+    /// The configuration settings that hold this layout's paths.
     pub fn paths(&self) -> Table {
         let state = |name: &str| text(&self.state_dir.join(name));
         match self.service {
@@ -126,7 +126,8 @@ impl Layout {
         }
     }
 
-    /// Creates the state folder. An existing folder gets a new owner only if it is empty, as a new volume is.
+    /// Creates the state folder. An existing folder is given to the service's user only if it is empty, for example a
+    /// newly mounted volume.
     pub fn make_state_dir(&self) -> anyhow::Result<()> {
         let dir = &self.state_dir;
         let make = || {
@@ -153,8 +154,8 @@ impl Layout {
             .with_context(|| format!("cannot create {}", dir.display()))
     }
 
-    /// Runs `work`, and the programs that it starts, as the service's user. Root must not write into that user's
-    /// folders, where a symbolic link could redirect the write.
+    /// Runs `work` as the service's user. Programs that `work` starts run as that user too. Root must not write into
+    /// that user's folders, because a symbolic link there could redirect the write.
     pub fn as_owner<T: Send>(&self, work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
         let Some((uid, gid)) = self.owner else {
             return work();

@@ -24,7 +24,7 @@ pub struct Host {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write the invitation that a new host joins with
+    /// Write an invitation that lets a new host join the cluster
     #[command(subcommand)]
     Invite(invite::Invite),
     Join(join::Join),

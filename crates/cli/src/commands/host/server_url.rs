@@ -1,4 +1,4 @@
-//! Parses an external server's address, in the forms that providers' consoles show.
+//! Parses an external server's address. It accepts the forms that the web consoles of cloud providers show.
 //!
 //! Errors never quote the address, since it may hold a password.
 
@@ -23,9 +23,9 @@ pub struct ServerUrl {
     pub host: String,
     pub port: Option<u16>,
     pub user: Option<String>,
-    /// `sslrootcert`.
+    /// The value of the `sslrootcert` parameter.
     pub ca_file: Option<PathBuf>,
-    /// The parts that have no effect, for the user to read.
+    /// The names of the address's parts that are ignored. They are shown to the user.
     pub unused: Vec<&'static str>,
 }
 
@@ -71,7 +71,8 @@ impl ServerUrl {
             ("sslmode", "disable") | ("ssl", "false") => {
                 return Err(Error::Invalid("it turns TLS off, and Reeve always uses TLS"));
             }
-            // Ignore the other modes. None is stricter than the agent, which always verifies the certificate and host.
+            // Ignore the other modes. The agent always verifies the certificate and the host name, and no mode asks
+            // for more.
             ("sslmode" | "ssl", _) => {}
             _ => {
                 let why =
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unusable_address_is_explained_without_its_content() {
+    fn the_error_for_an_unusable_address_gives_the_cause_without_quoting_the_address() {
         for (typed, why) in [
             ("postgres://admin:hunter2@db", "password"),
             ("admin:hunter2/#@%ff@db:5432", "password"),

@@ -30,7 +30,7 @@ enum Verb {
     Status(Target),
     /// Check databases for damage now, on every member
     #[command(
-        after_help = "Examples:\n  reeve integrity check cho-ray\n  reeve integrity check --group vn-1 --timeout 2h\n\nA check only reads, at the agent's integrity.rate. If it finds nothing, the alert DataDamaged resolves.\n\nExit codes: 0 if every database is intact, 10 if one is damaged or not checked, 7 if the checks are still running."
+        after_help = "Examples:\n  reeve integrity check cho-ray\n  reeve integrity check --group vn-1 --timeout 2h\n\nA check only reads data, at the speed that the agent's setting integrity.rate allows. If the check finds no damage, the alert DataDamaged resolves.\n\nExit codes: 0 if every database is intact, 10 if one is damaged or not checked, 7 if the checks are still running."
     )]
     Check(CheckArgs),
 }
@@ -49,7 +49,7 @@ struct Target {
 struct CheckArgs {
     #[command(flatten)]
     target: Target,
-    /// Return once the checks are requested
+    /// Request the checks, and return without waiting for them
     #[arg(long)]
     no_wait: bool,
 }
@@ -91,7 +91,7 @@ async fn check(CheckArgs { target, no_wait }: CheckArgs, session: &Session) -> R
         |one: &&mut v1::DatabaseIntegrity| one.state() == State::Intact && order(one.check_time) < requested;
     for one in databases.iter_mut().filter(is_old) {
         one.set_state(State::NotChecked);
-        one.detail = "the request was lost; repeat it".to_owned();
+        one.detail = "the request was lost; run the check again".to_owned();
     }
     conclude(session, &target, databases)
 }
@@ -109,7 +109,7 @@ async fn results(session: &Session, target: &Target) -> Result<Vec<v1::DatabaseI
     Ok(response.into_inner().databases)
 }
 
-/// Prints the results, and fails unless all are intact.
+/// Prints the results, and fails unless every database is intact.
 fn conclude(
     session: &Session,
     target: &Target,

@@ -34,14 +34,18 @@ enum Verb {
         after_help = "Examples:\n  reeve isolation report\n  reeve isolation report --tenant cho-ray --closed\n  reeve isolation report --group vn-1 -o json\n\nExit codes: 0 if no finding is open and every instance was checked recently, 10 otherwise."
     )]
     Report(ReportArgs),
-    /// Check tenants' isolation now: inspect the instance, then test it with each tenant's login
+    /// Check the isolation of tenants now
+    ///
+    /// A scan inspects the PostgreSQL instance, and then tests the isolation with each tenant's login.
     #[command(
         after_help = "Examples:\n  reeve isolation scan cho-ray\n  reeve isolation scan cho-ray bach-mai -o json\n  reeve isolation scan --all\n\nExit codes: 0 if every tenant passed, 10 if one failed or could not be checked."
     )]
     Scan(ScanArgs),
-    /// Run the isolation checks as a test suite for CI: instances, findings, and a scan of each tenant
+    /// Run the isolation checks as a test suite for CI
+    ///
+    /// The suite passes if every instance was checked recently, no finding is open, and each tenant passes a scan.
     #[command(
-        after_help = "Examples:\n  reeve isolation test --all\n  reeve isolation test --all --junit isolation.xml\n  reeve isolation test cho-ray bach-mai -o json\n\nA case that could not be checked does not pass. A tenant with a running operation is scanned after it finishes.\n\nExit codes: 0 every case passed, 10 one did not."
+        after_help = "Examples:\n  reeve isolation test --all\n  reeve isolation test --all --junit isolation.xml\n  reeve isolation test cho-ray bach-mai -o json\n\nA case that could not be checked does not pass. If a tenant has a running operation, the scan waits for that operation to finish.\n\nExit codes: 0 if every case passed, 10 otherwise."
     )]
     Test(suite::Args),
 }
@@ -144,7 +148,7 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
     }
     let (mut scans, mut unseen, mut left) = (Vec::new(), 0, Ok(()));
     for (i, tenant) in wanted.iter().enumerate() {
-        // Each scan needs its own request id, so only the first uses the one from `--request-id`.
+        // Each scan needs its own request id, so only the first scan uses the id from `--request-id`.
         let request_id = match i {
             0 => session.request_id(),
             _ => reeve_client::request_id(),

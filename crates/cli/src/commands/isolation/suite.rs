@@ -141,8 +141,9 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
     Ok(Case { name: tenant, seconds: began.elapsed().as_secs_f64(), verdict, seen })
 }
 
-/// A successful scan passes, and a leak or a finding fails the case. Any other result, or a skipped check, leaves the
-/// case unproved.
+/// Converts a scan to the verdict of its case. The case passes if the scan succeeded, and fails if the scan reported a
+/// leak or a finding. The case is unproved if the scan failed for another reason, or skipped the check for escapes
+/// from the tenant's database.
 fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
     let skipped = scan.proof.iter().find(|line| line.contains(ESCAPES_NOT_CHECKED));

@@ -137,7 +137,8 @@ impl Report {
         }
     }
 
-    /// The remedies of external servers' open findings, and the rules that are not checked there.
+    /// Notes about external servers. They explain how to fix each open finding, and list the rules that are not
+    /// checked.
     fn notes(&self) -> Vec<String> {
         let of_servers = self.findings.iter().filter(|finding| {
             finding.close_time.is_empty()
@@ -201,7 +202,7 @@ impl From<v1::Operation> for Scan {
 }
 
 impl Scan {
-    /// Counts the checks that passed, and names what was not checked.
+    /// Counts the checks that passed, and names the checks that were skipped.
     fn summary(&self) -> String {
         let skipped = self.proof.iter().filter_map(|line| line.strip_prefix(NOT_CHECKED));
         let skipped: Vec<&str> = skipped.filter_map(|what| what.split(": ").next()).collect();

@@ -1,4 +1,4 @@
-//! Prints the keys.
+//! Output of `reeve key ls`, and of the commands that change the keys.
 
 use reeve_client::v1;
 use serde::Serialize;
@@ -9,7 +9,7 @@ use crate::output::{Page, Show, col, lines, pairs, table, time, to_the_second};
 pub(super) struct Keys {
     provider: String,
     recovery_key: Option<String>,
-    /// What an operator must hold for disaster recovery.
+    /// Describes the key that an operator must keep for disaster recovery.
     keep_in_safe: String,
     generation: u64,
     rotate_every_seconds: Option<i64>,

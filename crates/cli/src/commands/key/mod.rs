@@ -1,4 +1,4 @@
-//! `reeve key`: lists, rotates and retires the cluster's keys, and chooses what protects them.
+//! `reeve key`: lists, rotates and retires the cluster's keys, and chooses the provider that protects them.
 
 mod list;
 mod provider;
@@ -28,7 +28,7 @@ pub struct Key {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List the keys, and what still needs each
+    /// List the keys, and show what each key is still needed for
     #[command(after_help = "Examples:\n  reeve key ls\n  reeve key ls -o json")]
     Ls,
     Rotate(Rotate),
@@ -41,10 +41,10 @@ enum Verb {
     Export(recovery::Export),
 }
 
-/// The flags that all changes of keys share.
+/// The flags shared by the commands that change the keys.
 #[derive(Debug, Args)]
 struct Change {
-    /// Return when the change has begun
+    /// Start the change, and return without waiting for it
     #[arg(long)]
     no_wait: bool,
     /// The reason, in one line, for the audit log
@@ -57,13 +57,15 @@ struct Change {
 /// Replace the root key while the cluster runs
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve key rotate\n  reeve key rotate --wal --backups\n\nWhat you keep in your safe stays valid, and every existing backup stays readable."
+    after_help = "Examples:\n  reeve key rotate\n  reeve key rotate --wal --backups\n\nThe key file that you keep in your safe stays valid, and every existing backup stays readable."
 )]
 struct Rotate {
     /// Replace the root key; the default unless --wal or --backups is given
     #[arg(long)]
     root: bool,
-    /// Replace the passphrases of WAL archives; each group begins a new archive, with a new base backup
+    /// Replace the passphrases of the WAL archives
+    ///
+    /// Each group begins a new archive, with a new base backup.
     #[arg(long)]
     wal: bool,
     /// Replace every tenant's backup key, for the backups that are taken from now on
@@ -73,7 +75,7 @@ struct Rotate {
     change: Change,
 }
 
-/// Remove a key that nothing needs from the ring
+/// Remove an unused key from the key ring
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve key retire root/1a2b3c4d")]
 struct Retire {
@@ -100,7 +102,7 @@ struct Schedule {
     trial: DryRunArgs,
 }
 
-/// Drop a change of keys that is waiting for a node
+/// Cancel a key change that is waiting for a node
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve key cancel")]
 struct Cancel {
@@ -211,7 +213,7 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
                     said = waits;
                 }
             }
-            // Keep waiting during an election: the change continues after it.
+            // The registry may be electing a leader. Keep waiting, because the change continues after the election.
             Err(failure) if failure.exit == Exit::Unavailable => {}
             Err(failure) => return Err(failure),
         }

@@ -15,10 +15,10 @@ use crate::session::Session;
 
 pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
-/// Have Vault, AWS KMS or another file protect the key ring
+/// Protect the key ring with Vault, AWS KMS or another key file
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve key provider vault --recovery-key recovery.key --address https://vault.example:8200 \\\n    --key-name reeve --secret-file /etc/reeve/vault-token\n  reeve key provider aws-kms --recovery-key recovery.key --region eu-west-1 --key-name alias/reeve \\\n    --auth instance-role\n  reeve key provider file --recovery-key recovery.key --secret-file /etc/reeve/root-2.key\n\nIt also rotates the root key. Nothing changes until every node has used the new provider. The nodes then erase the former key file, and the recovery key takes its place in your safe."
+    after_help = "Examples:\n  reeve key provider vault --recovery-key recovery.key --address https://vault.example:8200 \\\n    --key-name reeve --secret-file /etc/reeve/vault-token\n  reeve key provider aws-kms --recovery-key recovery.key --region eu-west-1 --key-name alias/reeve \\\n    --auth instance-role\n  reeve key provider file --recovery-key recovery.key --secret-file /etc/reeve/root-2.key\n\nThis command also rotates the root key. Nothing changes until every node has used the new provider. The nodes then erase the former key file. From then on, keep the recovery key in your safe instead of that file."
 )]
 pub(super) struct Provider {
     /// The new provider
@@ -30,28 +30,37 @@ pub(super) struct Provider {
     /// The name of Vault's transit key, or the id, alias or ARN of the KMS key
     #[arg(long, value_name = "NAME")]
     key_name: Option<String>,
-    /// On every node: the key file, Vault's token, secret id or JWT, or AWS's secret access key
+    /// The path, on every node, of the file with the provider's secret
+    ///
+    /// For `file`, this is the key file. For Vault, it holds the token, the secret id or the JWT. For AWS, it holds
+    /// the secret access key.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<String>,
-    /// The URL of Vault, or of KMS if it is not the region's
+    /// The URL of Vault or KMS; for KMS, the default is the region's endpoint
     #[arg(long, value_name = "URL")]
     address: Option<String>,
-    /// A PEM file on this machine with the only CAs to trust for the address; the ring keeps a copy
+    /// A PEM file on this machine with the only CAs to trust for --address
+    ///
+    /// The key ring keeps a copy of the file.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// On every node: such a PEM file, which is read for each call and so may be renewed
+    /// Like --ca-file, but the path of a PEM file on every node
+    ///
+    /// The nodes read the file for each call to the provider, so you can replace it later.
     #[arg(long, value_name = "PATH", conflicts_with = "ca_file")]
     node_ca_file: Option<String>,
-    /// How nodes log in; `token` also stands for AWS access keys, and `instance-role` for the role of a pod or task
+    /// How the nodes log in to the provider
+    ///
+    /// For AWS access keys, choose `token`. For the role of a pod or task, choose `instance-role`.
     #[arg(long, default_value = "token", value_parser = ["token", "approle", "kubernetes", "instance-role"])]
     auth: String,
     /// AppRole's role id, or the role of the Kubernetes login
     #[arg(long, value_name = "ROLE")]
     role: Option<String>,
-    /// Where Vault's login method is mounted, if not at its name
+    /// The mount path of Vault's login method; by default the method's name
     #[arg(long, value_name = "PATH")]
     auth_mount: Option<String>,
-    /// Where the transit engine is mounted, if not at `transit`
+    /// The mount path of Vault's transit engine; by default `transit`
     #[arg(long, value_name = "PATH")]
     mount: Option<String>,
     /// Vault's namespace
@@ -60,7 +69,9 @@ pub(super) struct Provider {
     /// AWS's region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// On every node: AWS's access key id; by default the nodes' environment has the keys
+    /// The path, on every node, of the file with the AWS access key id
+    ///
+    /// By default, each node reads the access keys from its environment.
     #[arg(long, value_name = "PATH")]
     access_key_file: Option<String>,
     #[command(flatten)]
@@ -82,7 +93,7 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
         if let Some((why, fix)) = newer_than_cluster(&args.recovery_key, &ids, &wanted) {
             return Err(Failure::new(Exit::Conflict, NOT_CHANGED, why).fix(fix));
         }
-        let why = "the root.key in your safe will not open what is written with another provider";
+        let why = "the root.key in your safe will not decrypt data that is written with another provider";
         let failure = Failure::new(Exit::Conflict, NOT_CHANGED, why);
         return Err(failure.fix("first run `reeve key recovery --root-key root.key --out recovery.key`"));
     }

@@ -25,16 +25,20 @@ use crate::session::Session;
     after_help = "Examples:\n  reeve key recovery --root-key root.key --out recovery.key\n  reeve key recovery --root-key recovery.key --out recovery-2.key --replace\n\nThe key is made on this machine, and only its public half is sent. Keep the file offline. It stays valid through every rotation and change of provider."
 )]
 pub(super) struct Recovery {
-    /// A file that does not exist yet
+    /// The file to write; it must not exist yet
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// What opens the keys today: root.key, the recovery key, or the file of `reeve key export`
+    /// A file that opens the current keys
+    ///
+    /// Give root.key, the recovery key, or the file that `reeve key export` wrote.
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// Replace the cluster's recovery key, and rotate the root key
     #[arg(long)]
     replace: bool,
-    /// Leave the older keys out of the new file; it then opens no registry backup or saved copy from before
+    /// Leave the older keys out of the new file
+    ///
+    /// The new file then cannot decrypt earlier registry backups, or earlier saved copies of a tenant's keys.
     #[arg(long, requires = "replace")]
     drop_old_keys: bool,
     #[command(flatten)]
@@ -47,14 +51,14 @@ pub(super) struct Recovery {
     after_help = "Examples:\n  reeve key check root.key\n  reeve key check recovery.key\n\nThe file is read here and not sent."
 )]
 pub(super) struct Check {
-    /// root.key, the recovery key, or the file of `reeve key export`
+    /// root.key, the recovery key, or the file that `reeve key export` wrote
     file: PathBuf,
 }
 
-/// Save the encrypted key ring, with which offline commands use Vault or KMS
+/// Save the encrypted key ring, so that offline commands can use Vault or KMS
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve key export --out keyring.json\n  reeve backup extract /mnt/backups --root-key keyring.json\n\nThe file holds no secret. It serves until the provider is changed."
+    after_help = "Examples:\n  reeve key export --out keyring.json\n  reeve backup extract /mnt/backups --root-key keyring.json\n\nThe file holds no secret. It stays valid until the provider is changed."
 )]
 pub(super) struct Export {
     /// The file to write
@@ -89,7 +93,7 @@ async fn fetch(session: &Session) -> Result<v1::ExportKeyRingResponse, Failure> 
     Ok(session.api()?.keys().export_key_ring(request).await?.into_inner())
 }
 
-/// Opens the cluster's active ring on this machine.
+/// Fetches the cluster's active key ring, and decrypts it on this machine with `file`.
 pub(super) async fn open_current(session: &Session, file: KeyFile) -> Result<KeyRing, Failure> {
     let current = fetch(session).await?;
     let wrong = |why: String| Failure::new(Exit::Found, "this file does not open the cluster's keys", why);
@@ -142,7 +146,7 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
             write_new(&args.out, text_of(&new).as_bytes()).map_err(not_written)?;
         }
         let unconfirmed =
-            format!("{out} was written, but is not known to be the recovery key; run this again");
+            format!("{out} was written, but the cluster has not confirmed the key; run this command again");
         generation = send(false).await.map_err(|failure| failure.doing(unconfirmed))?;
         session.say(&format!(
             "wrote {out} ({}); put it in your safe, and remove it from this machine",
@@ -158,8 +162,8 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     finish(session, &args.change, generation).await
 }
 
-/// Reads the key that an earlier run of the same command wrote to `path`. That run may have been interrupted, or have
-/// had to wait for an approval.
+/// Reads the key that an earlier run of the same command wrote to `path`. Such a file exists if that run was
+/// interrupted or needed an approval.
 fn written_before(path: &Path, text_of: impl Fn(&RecoveryKey) -> Zeroizing<String>) -> Option<RecoveryKey> {
     let text = Zeroizing::new(std::fs::read_to_string(path).ok()?);
     let key = KeyFile::parse(&text)?.recovery_key()?.clone();
@@ -179,8 +183,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     let file = read_file(&args.file)?;
     let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
-    // Opening the keys is not proof enough. Another recovery file may hold a copy of root.key, which opens the keys
-    // only until the provider changes. So also compare the recovery key ids.
+    // Also compare the recovery key ids, because the wrong recovery file may open the keys too. Such a file may hold
+    // a copy of root.key, and that copy works only until the provider changes.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
         let what = "this file opens the keys, but is not the cluster's recovery key";
@@ -192,15 +196,16 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     }
     if !older_ids.is_empty() {
         session.say(&format!(
-            "it also holds {}, and so opens backups and saved copies from before it was made",
+            "it also holds {}, so it opens backups and saved copies that are older than the file",
             older_ids.join(", ")
         ));
     }
     session.print(&Done { file: args.file.display().to_string(), root_key: keys.kid(), verb: "opens" })
 }
 
-/// An error's cause and fix, if the file's recovery key is newer than the cluster's. `ids` are the recovery key ids in
-/// the file, newest first. `wanted` is the id of the cluster's recovery key.
+/// Checks whether the recovery key in the file is newer than the cluster's recovery key. If so, returns the cause and
+/// the fix for an error message. `ids` are the recovery key ids in the file, newest first. `wanted` is the id of the
+/// cluster's recovery key.
 pub(super) fn newer_than_cluster(path: &Path, ids: &[String], wanted: &str) -> Option<(String, String)> {
     let (_, older) = ids.split_first()?;
     let file = path.display();

@@ -1,4 +1,4 @@
-//! Waits for a maintenance run, prints its progress, and maps its end to an exit code.
+//! Waits for a maintenance run, prints its progress, and maps its outcome to an exit code.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) async fn until_ended(session: &Session, run: v1::Maintenance) -> Resu
     };
     tokio::select! {
         ended = follow(session, run) => ended,
-        // A run may take days, so there is no default limit.
+        // A run may take days, so there is no default timeout.
         () = sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => {
             left(Exit::TimedOut, "the wait timed out; the run continues")
         }

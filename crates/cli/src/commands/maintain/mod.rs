@@ -32,7 +32,7 @@ enum Verb {
     /// List maintenance runs, newest first
     #[command(after_help = "Examples:\n  reeve maintain ls\n  reeve maintain ls --tenant cho-ray")]
     Ls {
-        /// Only the runs that have this tenant
+        /// Only the runs that include this tenant
         #[arg(long, value_name = "TENANT")]
         tenant: Option<String>,
     },
@@ -41,14 +41,14 @@ enum Verb {
     Status {
         /// The run's id
         run: String,
-        /// Show its progress until it ends
+        /// Show the run's progress until the run ends
         #[arg(long)]
         wait: bool,
     },
     /// Stop a run. Tenants that are done stay done
     #[command(after_help = "Examples:\n  reeve maintain cancel mt_3f2a9c41d07e")]
     Cancel(Manage),
-    /// Run the failed and the cancelled tenants of a run again
+    /// Retry a run for the tenants that failed or were cancelled
     #[command(after_help = "Examples:\n  reeve maintain retry mt_3f2a9c41d07e")]
     Retry(Manage),
 }
@@ -131,7 +131,7 @@ async fn retry(Manage { run, answer }: Manage, session: &Session) -> Result<(), 
 }
 
 impl AnswerArgs {
-    /// Shows a run that was started or retried, after waiting for it unless the flags say otherwise.
+    /// Waits for a run that was just started or retried, and shows it. Does not wait with `--no-wait` or `--dry-run`.
     async fn show(self, session: &Session, would: String, run: v1::Maintenance) -> Result<(), Failure> {
         if self.no_wait || self.trial.dry_run {
             return self.trial.print(session, would, Run::from(run));

@@ -1,4 +1,4 @@
-//! The verbs of `reeve maintain` that start a run.
+//! The subcommands of `reeve maintain` that start a run.
 
 use std::time::Duration;
 
@@ -24,16 +24,20 @@ pub struct Vacuum {
     common: Common,
     #[command(flatten)]
     statements: StatementArgs,
-    /// Freeze all rows, and without --table also the system catalogs, to lower the transaction id age
+    /// Freeze all rows, to lower the transaction id age
+    ///
+    /// Without --table, the system catalogs are frozen too.
     #[arg(long)]
     freeze: bool,
     /// Also update the planner's statistics
     #[arg(long)]
     analyze: bool,
-    /// Rewrite each table to return space to the disk. It blocks reads and writes of that table, and needs space for a copy
+    /// Rewrite each table to free disk space
+    ///
+    /// The rewrite blocks reads and writes of the table, and needs space for a copy of the table.
     #[arg(long, conflicts_with = "cost_delay")]
     full: bool,
-    /// Confirm --full without a terminal: the word "full"
+    /// Give the word "full" to confirm --full without a prompt
     #[arg(long, requires = "full", value_name = "WORD")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -64,10 +68,13 @@ pub struct Reindex {
     common: Common,
     #[command(flatten)]
     statements: StatementArgs,
-    /// Rebuild without CONCURRENTLY, which exclusion constraints need. It blocks the use of each table meanwhile
+    /// Rebuild without CONCURRENTLY
+    ///
+    /// The index of an exclusion constraint can only be rebuilt this way. Each table is blocked while its indexes are
+    /// rebuilt.
     #[arg(long)]
     full: bool,
-    /// Confirm --full without a terminal: the word "full"
+    /// Give the word "full" to confirm --full without a prompt
     #[arg(long, requires = "full", value_name = "WORD")]
     confirm: Option<String>,
 }
@@ -80,7 +87,7 @@ pub struct Check {
     common: Common,
 }
 
-/// Which tenants, and how many at once.
+/// The flags that select the tenants, and set how many are processed at once.
 #[derive(Debug, Args)]
 #[command(group(
     ArgGroup::new("selection").required(true).multiple(true).args(["tenants", "all", "groups", "regions", "label", "channel"])
@@ -104,7 +111,7 @@ struct Common {
     /// Only tenants on this schema channel
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "CHANNEL")]
     channel: Option<String>,
-    /// Tenants at once on one group
+    /// How many tenants to process at once on each group
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(PER_GROUP_MAX)), value_name = "N")]
     per_group: u32,
     #[command(flatten)]
@@ -127,7 +134,7 @@ struct DelayArgs {
     cost_delay: Option<Duration>,
 }
 
-/// A bare number is in milliseconds, as in PostgreSQL.
+/// Parses `--cost-delay`. A number without a unit means milliseconds, as in PostgreSQL.
 fn delay(text: &str) -> Result<Duration, String> {
     match text.trim().trim_end_matches("ms").parse() {
         Ok(millis) => Ok(Duration::from_millis(millis)),

@@ -118,7 +118,7 @@ impl Show for Run {
             ("run", self.id.clone()),
             ("job", self.job()),
             ("tables", self.tables.join(", ")),
-            // The result of a dry run has no id, and is not running.
+            // An empty id means a dry run. Nothing was started, so show no state.
             ("state", if self.id.is_empty() { String::new() } else { self.state.clone() }),
             ("tenants", self.counts()),
             ("per group", self.per_group.to_string()),

@@ -26,18 +26,18 @@ pub struct Mask {
 enum Verb {
     /// Draft masking rules from a tenant's columns
     #[command(
-        after_help = "Examples:\n  reeve mask init cho-ray\n  reeve mask init cho-ray db/mask.toml\n\nIt reads no row. The draft comes directly from the tenant's database host."
+        after_help = "Examples:\n  reeve mask init cho-ray\n  reeve mask init cho-ray db/mask.toml\n\nThis command reads no rows. The draft comes directly from the tenant's database host."
     )]
     Init {
         /// The tenant's id or slug
         tenant: String,
-        /// A file that does not exist yet, or - for standard output
+        /// The file to write, which must not exist yet; - means standard output
         #[arg(default_value = "mask.toml")]
         file: PathBuf,
     },
     /// List the columns that have no rule, and the rules that do not fit
     #[command(
-        after_help = "Examples:\n  reeve mask check cho-ray mask.toml\n\nIt reads no row, and exits with 10 if it finds a problem."
+        after_help = "Examples:\n  reeve mask check cho-ray mask.toml\n\nThis command reads no rows, and exits with 10 if it finds a problem."
     )]
     Check {
         /// The tenant's id or slug
@@ -49,10 +49,12 @@ enum Verb {
 
 #[derive(Debug, Args)]
 pub struct MaskArgs {
-    /// Mask the rows by the rules in this file; `reeve mask init` drafts one
+    /// Mask the rows with the rules in this file, which `reeve mask init` can draft
     #[arg(long, value_name = "RULES")]
     pub mask: Option<PathBuf>,
-    /// A file with a secret of 16 or more characters, to get the same masked values each time [default: a random key]
+    /// A file with the masking key [default: a random key]
+    ///
+    /// The key is a secret of 16 or more characters. The same key gives the same masked values each time.
     #[arg(long, value_name = "FILE", requires = "mask")]
     mask_key_file: Option<PathBuf>,
 }
@@ -81,7 +83,8 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Prints a warning, even with --quiet, for the agent's "not checked" lines. Returns those lines, and the other lines.
+/// Splits the agent's output into its "not checked" lines and all other lines, and returns both lists. Prints the "not
+/// checked" lines as a warning, even with --quiet.
 pub fn warn_of_unchecked<'a>(
     session: &Session,
     lines: impl Iterator<Item = &'a str>,
@@ -105,7 +108,7 @@ pub fn warn_of_unchecked<'a>(
     (unchecked, others)
 }
 
-/// Converts a refusal to a failure. `Unimplemented` is reported as a registry that is too old.
+/// Converts an RPC error to a failure. For `Unimplemented`, the failure explains that the registry is too old.
 pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
     move |status| match status.code() {
         tonic::Code::Unimplemented => too_old(what),

@@ -49,7 +49,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
             }
             _ => {
                 return Err(format!(
-                    "{key}: the file has only `empty = [\"schema.table\"]`, [keep] and sections [tables.\"schema.table\"]"
+                    "{key}: the file has only these valid keys: `empty = [\"schema.table\"]`, [keep] and [tables.\"schema.table\"]"
                 ));
             }
         }
@@ -60,7 +60,7 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
     tables.retain(|table| table.empty || !empty.contains(&table.table));
     let mut seen = BTreeSet::new();
     if let Some(twice) = tables.iter().find(|table| !table.empty && !seen.insert(&table.table)) {
-        return Err(format!("{}: it is in [keep] and has a section; delete one of them", twice.table));
+        return Err(format!("{}: it is in both [keep] and [tables]; delete one of them", twice.table));
     }
     Ok(v1::MaskRules { tables })
 }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_paths_and_whole_tables_are_read() {
+    fn noise_rules_json_rules_and_kept_tables_are_read() {
         let text = "empty = ['s.log']\n[keep]\n's.unit' = ['id', 'name']\n[tables.'s.log']\na = 'keep'\n\
                     [tables.'s.t']\na = { max = 9.5, noise = '5%', min = -1, by = 'id' }\nb = { noise = 0.5 }\n\
                     c = { shift = 9, bounded = true }\n\

@@ -71,7 +71,7 @@ impl Console {
         rows.iter().map(read).collect()
     }
 
-    /// The databases that still have server connections from before a reload changed them.
+    /// The databases that a reload has changed, and that still have server connections with the old settings.
     pub async fn with_old_connections(&mut self) -> Result<Vec<String>> {
         self.with_servers("close_needed", "1").await
     }
@@ -113,7 +113,7 @@ pub(super) struct Database {
     pub is_paused: bool,
 }
 
-/// Where PgBouncer connects for a database.
+/// The server, database and role that PgBouncer uses for one of its database entries.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Target {
     pub host: String,

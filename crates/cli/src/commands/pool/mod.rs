@@ -1,4 +1,4 @@
-//! `reeve pool`: runs PgBouncer, so that any driver reaches its tenants at one fixed address.
+//! `reeve pool`: runs PgBouncer, so that an application with any driver can reach its tenants at one fixed address.
 //!
 //! ```text
 //! writer ── the tenants' file, then Routes ──► supervisor ── RELOAD, PAUSE, RESUME, KILL ──► PgBouncer
@@ -34,12 +34,12 @@ const HELP: &str = "Examples:
   reeve pool --password-file pool.password
   reeve pool --listen 127.0.0.1:7432 --tenant cho-ray --mode transaction --set default_pool_size=20
 
-Each tenant is a database that is named by its slug, as in jdbc:postgresql://127.0.0.1:6432/cho-ray.
+Use the tenant's slug as the database name, as in jdbc:postgresql://127.0.0.1:6432/cho-ray.
 The address, user and password stay the same through failovers, moves and rotations.
-The user can open every tenant of the pool, so give each application its own pool.
+The pool's user can connect to every tenant in the pool, so give each application its own pool.
 
-Needs pgbouncer 1.18 or later, and a service identity. Without --context or --cert, it reads the
-variables of the client packages: REEVE_NODES, REEVE_IDENTITY, REEVE_JOIN_TOKEN and the others.";
+The pool needs pgbouncer 1.18 or later, and a service identity. Without --context or --cert, it reads
+the same variables as the client packages, such as REEVE_NODES, REEVE_IDENTITY and REEVE_JOIN_TOKEN.";
 
 /// Run PgBouncer, so that Java, Go, .NET and other drivers use a fixed local URL
 #[derive(Debug, Args)]
@@ -51,19 +51,23 @@ pub struct Pool {
     /// The user that the application logs in as
     #[arg(long, default_value = "app", value_name = "NAME")]
     user: String,
-    /// The file with that user's password, which you choose [default: the value of REEVE_POOL_PASSWORD]
+    /// A file with the password that you choose for --user
+    ///
+    /// By default, the password is the value of REEVE_POOL_PASSWORD.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Only these tenants, by id or slug; by default all that the identity may see
+    /// Only these tenants, by id or slug; by default every tenant that the identity may see
     #[arg(long = "tenant", value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
     /// The network that this machine is in
     #[arg(long, env = "REEVE_NETWORK", default_value = "", hide_default_value = true, value_name = "NAME")]
     network: String,
-    /// How long a client keeps a server connection. With `transaction`, the connection's settings are lost, such as its isolation level
+    /// How long a client keeps a server connection
+    ///
+    /// With `transaction`, a client loses the settings that it makes on the connection, such as the isolation level.
     #[arg(long, value_enum, default_value = "session")]
     mode: Mode,
-    /// A setting of pgbouncer.ini; repeat it for several
+    /// A setting for pgbouncer.ini; may be repeated
     #[arg(long = "set", value_parser = settings::parse, value_name = "NAME=VALUE")]
     settings: Vec<(String, String)>,
     /// The pgbouncer program [default: the one on PATH or in /usr/sbin]
@@ -81,7 +85,8 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     restart_without_libpq_variables()?;
     let password = password(&args)?;
     let installation = Installation::prepare(&args, &password)?;
-    // Ignore SIGHUP. Operators send it to make PgBouncer reload, which the pool does by itself.
+    // Ignore SIGHUP. Operators may send it to make PgBouncer reload, but the pool already reloads PgBouncer when
+    // needed.
     let _ignored = signal(SignalKind::hangup());
     let interrupted = writer::interruption()?;
     tokio::pin!(interrupted);

@@ -23,10 +23,12 @@ const VERSION_MIN: Version = (1, 18);
 const INI_FILE: &str = "pgbouncer.ini";
 /// PgBouncer refuses to run as root. If `reeve` is root, PgBouncer runs as the first of these accounts that exists.
 const ACCOUNTS: [&str; 3] = ["pgbouncer", "postgres", "nobody"];
-/// How long open transactions get to finish. Kubernetes kills a pod after 30 s.
+/// How long open transactions may take to finish when the pool stops. This is less than the 30 s after which
+/// Kubernetes kills a stopping pod.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A script that kills PgBouncer and removes its files if `reeve` is killed, which closes the script's standard input.
-/// PgBouncer must not keep running with passwords and addresses that are no longer updated.
+/// A script that cleans up if `reeve` is killed. The script waits until its standard input closes, which happens when
+/// `reeve` dies. It then kills PgBouncer and removes PgBouncer's files. PgBouncer must not keep running with passwords
+/// and addresses that are no longer updated.
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read -r _; kill -KILL "$1"; rm -r -- "$2""#;
 
 /// The PgBouncer program, and the temporary folder with its files.
@@ -43,7 +45,8 @@ pub(super) struct Installation {
 /// A running PgBouncer. Dropping it kills the process.
 pub(super) struct Process {
     child: Child,
-    /// Declared before `_watchdog_input`, so that a drop kills the watchdog before it sees its input close.
+    /// This field must come before `_watchdog_input`, because fields are dropped in order. Otherwise the watchdog
+    /// would see its input close, and would remove PgBouncer's files.
     _watchdog: Child,
     _watchdog_input: io::PipeWriter,
 }
@@ -97,7 +100,7 @@ impl Installation {
 
     pub fn start(&self) -> io::Result<Process> {
         let maximum = getrlimit(Resource::Nofile).maximum;
-        // Ignore a failure: PgBouncer logs its effective limit.
+        // Raise the limit on open files. A failure is ignored, because PgBouncer logs the limit that it gets.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let mut command = Command::new(&self.program);
         command.arg(self.folder.path().join(INI_FILE)).stdin(Stdio::null());
@@ -134,7 +137,7 @@ impl Process {
 
     /// Stops PgBouncer, after giving open transactions time to finish.
     pub async fn stop(mut self) {
-        // The signals fail only if PgBouncer has already exited.
+        // Ignore errors below. Sending a signal fails only if PgBouncer has already exited.
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process(pid, Signal::INT);
         }

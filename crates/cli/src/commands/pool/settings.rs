@@ -16,7 +16,7 @@ pub(super) type Version = (u32, u32);
 /// From this version on, prepared statements work with transaction pooling.
 const PREPARED_STATEMENTS_SINCE: Version = (1, 21);
 
-/// `--set` can change these.
+/// The default settings, which `--set` can override.
 const DEFAULTS: &[(&str, &str)] = &[
     ("max_client_conn", "10000"),
     ("server_idle_timeout", "30"),
@@ -29,7 +29,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("log_stats", "0"),
 ];
 
-/// Settings with these prefixes control who may connect and where, so `--set` cannot change them.
+/// Settings with these prefixes control authentication, addresses and the pool mode, so `--set` cannot change them.
 const RESERVED: &[&str] = &[
     "admin_users",
     "auth_",
@@ -44,7 +44,7 @@ const RESERVED: &[&str] = &[
     "user",
 ];
 
-/// Reads one `--set`.
+/// Parses the value of one `--set` flag.
 pub(super) fn parse(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     let name = name.trim().to_lowercase();
@@ -71,19 +71,20 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
     let mut all: BTreeMap<&str, String> =
         DEFAULTS.iter().map(|&(name, value)| (name, value.into())).collect();
     if !supports_prepared_statements(args.mode, version) {
-        // Reset after each transaction.
+        // Reset the server connection after each transaction.
         // Otherwise a client could run another client's prepared statement of the same name.
         all.insert("server_reset_query_always", "1".into());
     } else if args.mode == Mode::Transaction {
         all.insert("max_prepared_statements", "200".into());
     }
     all.extend(args.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    // JDBC sends `extra_float_digits`. Ignoring it is safe: since PostgreSQL 12, floats are exact by default.
+    // JDBC sends the startup parameter `extra_float_digits`. PgBouncer can safely ignore it, because PostgreSQL 12
+    // and later print floats exactly by default.
     let ignored = all.entry("ignore_startup_parameters").or_default();
     *ignored = format!("extra_float_digits,{ignored}").trim_end_matches(',').to_owned();
     let (mode, size) = match args.mode {
         Mode::Transaction => ("transaction", "8"),
-        // A high limit, because the application's own pool already limits the number of connections.
+        // The pool size is high, because the application's own pool already limits the number of connections.
         Mode::Session => ("session", "100"),
     };
     all.entry("default_pool_size").or_insert_with(|| size.into());

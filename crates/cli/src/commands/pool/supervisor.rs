@@ -1,7 +1,7 @@
 //! Keeps PgBouncer running, and reloads it when the file that lists the tenants changes.
 //!
-//! A tenant is paused in PgBouncer while its primary changes: in a failover, or in the switch of an online move to
-//! another group.
+//! A tenant is paused in PgBouncer while its primary changes. That happens in a failover, and in the "switch" of an
+//! online move, when the tenant's clients change over to the new group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,19 +22,20 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// How long connections to a former primary may remain before they are killed. A query on a frozen host never ends,
 /// and would occupy the pool.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A PgBouncer that cannot be updated for this long is stopped, so that it does not serve from old addresses.
+/// If updating PgBouncer fails for this long, PgBouncer is restarted. Otherwise it would keep sending queries to old
+/// addresses.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for logins in progress before pausing a tenant for a move's switch. It is short, because the pause
-/// must begin before the move's source closes its connections.
+/// How long to wait for logins in progress before pausing a tenant for a move's switch. The wait is short, because the
+/// pause must begin before the old server closes the tenant's connections.
 const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
 const LOGINS_POLL: Duration = Duration::from_millis(10);
 
-/// What the tenants' file holds. Tenants are named by slug.
+/// The contents of the tenants' file. Tenants are identified by slug.
 #[derive(Clone, Default)]
 struct Routes {
-    /// Counts the versions of the file.
+    /// Increases each time the file changes.
     generation: u64,
     targets: BTreeMap<String, Target>,
     changing_primary: BTreeSet<String>,
@@ -42,7 +43,8 @@ struct Routes {
     switching: BTreeSet<String>,
 }
 
-/// What PgBouncer was last seen to use.
+/// PgBouncer's state at the last check: the generation of the file that it has loaded, and the tenants that still have
+/// old connections.
 #[derive(Default)]
 struct Applied {
     generation: u64,
@@ -90,7 +92,7 @@ impl Link {
         });
     }
 
-    /// Whether all of a tenant's connections were opened with what the file now holds.
+    /// Whether all of a tenant's server connections use the address and login that are now in the file.
     pub fn is_current(&self, slug: &str) -> bool {
         let applied = self.applied.borrow();
         applied.generation == self.routes.borrow().generation
@@ -109,10 +111,10 @@ pub(super) struct Supervisor<'a> {
     follower: Follower<'a>,
 }
 
-/// Applies the routes to the running PgBouncer. It is kept when PgBouncer restarts.
+/// Applies the routes to the running PgBouncer. The same `Follower` is used again after PgBouncer restarts.
 struct Follower<'a> {
     session: &'a Session,
-    /// Printed once a new PgBouncer process works.
+    /// The message to print when a new PgBouncer process is ready.
     greeting: String,
     has_worked: bool,
     console: Console,
@@ -149,7 +151,8 @@ impl<'a> Supervisor<'a> {
         // Start PgBouncer only once the tenants are known, so that its open port can serve as a readiness probe.
         let _ = self.follower.routes.changed().await;
         loop {
-            // Mark the file as loaded: a new process reads it at startup, and a reload would abort the first logins.
+            // A new process reads the file at startup, so mark the file as loaded. Otherwise `apply` would send a
+            // needless reload, which would abort the first logins.
             self.follower.loaded.generation = self.follower.routes.borrow().generation;
             let why = match self.installation.start() {
                 Ok(process) => tokio::select! {
@@ -178,7 +181,7 @@ impl<'a> Supervisor<'a> {
 }
 
 impl Follower<'_> {
-    /// Returns the last error once PgBouncer has failed for `FAILING_MAX`.
+    /// Keeps applying the routes to PgBouncer. If every attempt fails for `FAILING_MAX`, returns the last error.
     async fn run(&mut self) -> anyhow::Error {
         let mut failing_since = None;
         loop {
@@ -234,7 +237,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Returns how soon to check again.
+    /// Updates PgBouncer to match `routes`. Returns how long to wait before the next check.
     async fn apply(&mut self, routes: Routes) -> Result<Duration> {
         self.pause_switching(&routes).await?;
         if routes.generation != self.loaded.generation {

@@ -32,15 +32,15 @@ enum Verb {
 /// Set a person's name and e-mail address
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal edit vera --name Vera --email vera@clinic.example\n\nIdentities that have had the same address cannot approve each other's requests.\nSingle sign-on sets both at each sign-in."
+    after_help = "Examples:\n  reeve principal edit vera --name Vera --email vera@clinic.example\n\nIdentities that have ever had the same e-mail address cannot approve each other's requests.\nSingle sign-on sets the name and the address at each sign-in."
 )]
 struct Edit {
-    /// Its name, or its id as `reeve principal ls` shows it
+    /// The principal's name, or its id as `reeve principal ls` shows it
     principal: String,
-    /// The person's full name, in any script
+    /// The person's full name, in any writing system
     #[arg(long = "name", value_name = "TEXT", required_unless_present = "email")]
     display_name: Option<String>,
-    /// The address that the person has at the identity provider
+    /// The person's e-mail address at the identity provider
     #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
     #[command(flatten)]
@@ -50,15 +50,18 @@ struct Edit {
 /// Revoke an identity's access immediately
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams closed immediately, for all of its certificates.\nThe tokens that it created stay valid, and are listed. An admin can enroll it again."
+    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nThe registry immediately refuses the identity's calls and closes its streams, whichever certificate it uses.\nThe tokens that the identity created stay valid, and this command lists them. An admin can enroll the identity again."
 )]
 struct Revoke {
-    /// Its name (vera), kind and name (person/vera), e-mail address, or id as `reeve principal ls` shows it
+    /// The principal to revoke
+    ///
+    /// Give its name (vera), its kind and name (person/vera), its e-mail address, or its id as `reeve principal ls`
+    /// shows it.
     principal: String,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The same name, to confirm; prompted for on a terminal
+    /// The principal's name again, to confirm; prompted for on a terminal
     #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -68,10 +71,10 @@ struct Revoke {
 /// Let a revoked person use single sign-on again
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal reinstate vera-3f9a1c2e\n\nEarlier sessions stay ended. An enrolled identity needs a new join token instead."
+    after_help = "Examples:\n  reeve principal reinstate vera-3f9a1c2e\n\nThe person's earlier sessions are not restored. To give an enrolled identity access again, use a new join token instead."
 )]
 struct Reinstate {
-    /// Its name, or its id as `reeve principal ls` shows it
+    /// The principal's name, or its id as `reeve principal ls` shows it
     principal: String,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]

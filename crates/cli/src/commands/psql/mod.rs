@@ -18,10 +18,10 @@ const PSQL_HELP: &str = "Examples:
   reeve psql cho-ray -- -c '\\dt'
   reeve psql cho-ray -- -v ON_ERROR_STOP=1 -f report.sql
 
-psql verifies the server's certificate, and its exit code is this command's.
-With --read-only or --read-write you get a login of your own, which ends with psql.
-Otherwise it uses the application's login, which outside `reeve dev` needs a service identity.
-Both are audited.";
+psql verifies the server's certificate. This command exits with psql's exit code.
+With --read-only or --read-write you get a login of your own, which lasts until psql exits.
+Otherwise psql uses the application's login. That needs a service identity, except in `reeve dev`.
+Both kinds of login are recorded in the audit log.";
 
 /// Open psql in a tenant's database
 #[derive(Debug, Args)]
@@ -32,12 +32,12 @@ pub struct Psql {
     target: Target,
     #[command(flatten)]
     personal: PersonalArgs,
-    /// Passed to psql as they are
+    /// Arguments that are passed to psql unchanged
     #[arg(last = true, value_name = "PSQL_ARGUMENTS")]
     arguments: Vec<OsString>,
 }
 
-/// Ends this process with psql's exit code, so it returns only on failure.
+/// Runs psql, and ends this process with psql's exit code. This function returns only on failure.
 pub async fn run(args: Psql, session: &Session) -> Result<(), Failure> {
     if let Some(personal) = args.personal.create(session, &args.target).await? {
         let ended = process::run(&personal.login, &args.arguments).await;

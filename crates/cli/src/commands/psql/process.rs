@@ -12,8 +12,8 @@ use crate::connect::login::Login;
 use crate::connect::servers::CONNECT_TIMEOUT_S;
 use crate::failure::Failure;
 
-/// The `PG*` variables that psql inherits. All others are removed, including those of future libpq versions, because they
-/// could choose another server or weaken TLS.
+/// The `PG*` variables that psql inherits. Every other `PG*` variable is removed, because it could select another
+/// server or weaken TLS. This also covers variables that future libpq versions add.
 const INHERITED: [&str; 9] = [
     "PGAPPNAME",
     "PGCLIENTENCODING",
@@ -26,7 +26,7 @@ const INHERITED: [&str; 9] = [
     "PG_COLORS",
 ];
 
-/// Replaces this process, so that the terminal, signals and exit code are psql's own.
+/// Replaces this process with psql, so that psql itself handles the terminal, the signals and the exit code.
 pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
     not_started(command(login, arguments).exec())
 }
@@ -47,7 +47,7 @@ pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Fa
             _ = hangup.recv() => Signal::HUP,
         };
         if let Some(pid) = psql.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
-            // It may have exited meanwhile.
+            // Ignore an error, because psql may have exited meanwhile.
             let _ = kill_process(pid, received);
         }
     };

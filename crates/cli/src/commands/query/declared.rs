@@ -1,16 +1,18 @@
-//! Builds the description of a statement that `reeve query` sends to the registry, for approvers and the audit log.
+//! Builds a masked copy of the user's statement. `reeve query` sends this copy to the registry, for approvers and the
+//! audit log.
 
 use reeve_domain::digest;
 use reeve_domain::monitoring::redact::Allowlist;
 use reeve_schema::lexer::{Class, Lexer};
 
-/// The registry accepts 32 KiB, and a character has up to four bytes.
+/// The most characters of the masked statement to send. They fit in the registry's limit of 32 KiB even at four bytes
+/// each.
 const CHARS_MAX: usize = 7_000;
 
 /// The masked statement, followed by the SHA-256 of the original.
 ///
 /// Constants, and names that are not in `known`, are masked because they may identify a patient. The digest makes an
-/// approval valid for only this statement. It is in an SQL comment, which the audit log omits.
+/// approval valid for only this statement. The digest is in an SQL comment, which the audit log omits.
 pub(super) fn text(statement: &str, known: &Allowlist) -> String {
     let masked = mask(statement, known);
     let mut shown: String = masked.chars().take(CHARS_MAX).collect();
@@ -22,7 +24,7 @@ pub(super) fn text(statement: &str, known: &Allowlist) -> String {
     format!("{shown} /* sha256:{sum} */")
 }
 
-/// One line, with `?` for each constant and unknown name, and without comments.
+/// Returns the statement on one line, without comments, and with `?` for each constant and each unknown name.
 fn mask(statement: &str, known: &Allowlist) -> String {
     let mut masked = String::new();
     let (mut end, mut previous) = (0, Class::Comment);
@@ -51,7 +53,7 @@ fn is_name(token: &str) -> bool {
     token.contains(|c: char| c.is_alphabetic() || c == '"' || c == '_' || !c.is_ascii())
 }
 
-/// Replaces what could move a terminal's cursor or reorder its text.
+/// Replaces a character that could move a terminal's cursor or reorder the displayed text.
 fn visible(c: char) -> char {
     match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
         true => char::REPLACEMENT_CHARACTER,
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn different_statements_declare_different_texts() {
+    fn statements_that_are_masked_alike_still_get_different_texts() {
         let text = |statement: &str| text(statement, &Allowlist::default());
         assert_ne!(text("select 1 limit 0"), text("select 1 limit 10000"));
         let long = |table: &str| text(&format!("select {} from {table}", "*".repeat(CHARS_MAX)));

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::connect::login::Login;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The limit on the text of one tenant's rows.
+/// The maximum total size of one tenant's rows.
 const BYTES_MAX: usize = 64 << 20;
 
 /// One tenant's result.
@@ -36,7 +36,7 @@ pub(super) struct Column {
 pub(super) enum Kind {
     Boolean,
     Integer,
-    /// A number that could lose digits as a JSON number.
+    /// A float or `numeric`. JSON output shows it as a string, because a JSON number could lose digits.
     Decimal,
     Text,
 }
@@ -89,7 +89,7 @@ pub(super) async fn run(
     let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
-    // PostgreSQL cannot enforce its timeout if the network is down, so the client has one too.
+    // If the network is down, PostgreSQL's timeout error never arrives. The client therefore has its own timeout.
     let fetched = timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, statement, rows_max)).await;
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;

@@ -1,4 +1,4 @@
-//! `reeve query`: runs one statement in many tenants' databases, each with a short read-only login of its own.
+//! `reeve query`: runs one statement in many tenants' databases, with a short-lived read-only login for each database.
 //!
 //! Rows go from PostgreSQL to this process, and never through the registry or an agent.
 
@@ -25,8 +25,8 @@ const HELP: &str = "Examples:
   reeve query --region vn --label plan=gold 'SELECT max(admitted_at) FROM visits' -o json
   reeve query --all --csv --reason 'monthly report' 'SELECT ward, count(*) FROM beds GROUP BY 1' > beds.csv
 
-A tenant must match every flag that selects. Each query is audited, without its constants.
-The exit code is 1 if any tenant failed; the rows of the others are printed all the same.";
+A tenant must match all of the selection flags. The audit log records each query, without its constants.
+The exit code is 1 if any tenant failed. The rows of the other tenants are still printed.";
 
 /// A login lasts this much longer than the statement's timeout, to allow for creating the login and connecting.
 const LOGIN_MARGIN: Duration = Duration::from_secs(90);
@@ -56,16 +56,16 @@ pub struct Query {
     /// Every tenant that you may see
     #[arg(long, conflicts_with_all = ["channel", "region", "label", "tenant"])]
     all: bool,
-    /// Why you run it, for the audit log
+    /// The reason for the query, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// How long it may run in one tenant; at most 1h
+    /// How long the statement may run in one tenant; at most 1h
     #[arg(long, default_value = "30s", value_parser = statement_timeout, value_name = "DURATION")]
     statement_timeout: Duration,
-    /// How many tenants at once
+    /// How many tenants to query at once
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=32))]
     jobs: u16,
-    /// A tenant that returns more rows fails
+    /// The query fails for a tenant that returns more than this many rows
     #[arg(long, default_value_t = 10_000, value_name = "ROWS")]
     max_rows: usize,
     /// Print CSV

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{self, Page, Show, printable, table};
 
 const TENANT: &str = "tenant";
-/// The limit on the text of all tenants' rows, which are printed together.
+/// The maximum total size of all tenants' rows. The rows stay in memory until they are printed together.
 const BYTES_MAX: usize = 512 << 20;
 
 #[derive(Default)]
@@ -33,11 +33,11 @@ impl Results {
         let error = match outcome {
             Err(error) => error,
             Ok(result) if self.succeeded > 0 && result.columns != self.columns => {
-                "its columns differ from those of the tenants before it; name and cast them in the query"
+                "earlier tenants returned different columns; name and cast each column in the query"
                     .to_owned()
             }
             Ok(result) if self.bytes + result.bytes > BYTES_MAX => {
-                format!("the tenants together return more than {} MiB; select fewer", BYTES_MAX >> 20)
+                format!("the rows exceed {} MiB in total; select fewer tenants", BYTES_MAX >> 20)
             }
             Ok(result) => {
                 self.columns = result.columns;
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_stay_text_and_numbers_stay_numbers() {
+    fn csv_escapes_formulas_but_not_numbers() {
         for (kind, cell, expected) in [
             (Kind::Text, "=1+1", "'=1+1"),
             (Kind::Text, " @SUM(A1)", " '@SUM(A1)"),

@@ -11,8 +11,8 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// Runs the moves. It continues after a refused or undone move, and stops after one that is stuck or may still be
-/// running.
+/// Runs the moves in order. If a move is refused or undone, the next move still runs. If a move is stuck or may still
+/// be running, the remaining moves are not started.
 pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session) -> Result<(), Failure> {
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| Failure::error("cannot listen for Ctrl-C", error.to_string()))?;

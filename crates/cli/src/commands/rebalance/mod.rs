@@ -21,7 +21,7 @@ use crate::output::moving::Plan as Inspection;
 use crate::session::Session;
 
 const NOT_MOVED: &str = "no tenant was moved";
-/// The most times that the plan is recomputed. Each time excludes the tenants that were found unable to move.
+/// How often the plan may be recomputed. Each new plan excludes the tenants that turned out to be unable to move.
 const REPLANS_MAX: usize = 50;
 
 const HELP: &str = "Examples:
@@ -30,23 +30,23 @@ const HELP: &str = "Examples:
   reeve rebalance --exclude cho-ray --max-pause 5s
 
 A tenant moves only to a group that `reeve tenant move` would accept, and only online. Moves run one at a time. After \
-Ctrl-C the current move continues, and no other begins; run the command again to go on.
+Ctrl-C the current move continues, but no further move begins. Run the command again to continue.
 LOAD is the time spent in statements per second, averaged over about an hour: 100 % is one statement running all the time.";
 
 /// Even out the groups' size and load with online moves
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct Rebalance {
-    /// Only the groups of this region take part
+    /// Rebalance only the groups in this region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// A tenant that stays where it is; repeat it, or separate tenants with commas
+    /// Do not move this tenant; repeat the flag, or separate tenants with commas
     #[arg(long, value_name = "TENANT", value_delimiter = ',')]
     exclude: Vec<String>,
-    /// Two groups are even while they differ by at most this much, 1 to 90 [default: 20]
+    /// The percentage by which two groups may differ, 1 to 90 [default: 20]
     #[arg(long, value_parser = percent, value_name = "PERCENT")]
     tolerance: Option<u32>,
-    /// A smaller difference in size is not worth a move [default: 1GB]
+    /// Ignore size differences between groups that are below this [default: 1GB]
     #[arg(long, value_parser = size::with_unit, value_name = "SIZE")]
     min_size_gap: Option<u64>,
     /// The most tenants to move, 1 to 1000 [default: 100]
@@ -54,7 +54,7 @@ pub struct Rebalance {
     max_moves: Option<u32>,
     #[command(flatten)]
     switching: SwitchArgs,
-    /// Do not ask before the moves begin; without a terminal, nothing is asked
+    /// Do not ask for confirmation; this is the default without a terminal
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -93,7 +93,7 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
 }
 
 /// Gets a plan from the registry, and asks each proposed tenant's agent whether the tenant can move as requested.
-/// Plans again without the tenants that cannot.
+/// If some tenants cannot move, excludes them and gets a new plan.
 async fn make_plan(args: &Rebalance, options: MoveArgs, session: &Session) -> Result<Plan, Failure> {
     let mut request = v1::GetRebalancePlanRequest {
         region: args.region.clone().unwrap_or_default(),

@@ -33,7 +33,7 @@ pub(super) struct Move {
     plan: Inspection,
     pub outcome: Outcome,
     pub operation: Option<String>,
-    /// The measured pause.
+    /// How long the move paused the tenant, as measured.
     pub paused_ms: Option<u64>,
     pub error: String,
 }
@@ -116,14 +116,15 @@ impl Plan {
         self.groups.iter().filter(|group| group.left_out.is_none()).count()
     }
 
-    /// Fails if too many groups lack recent measurements for a comparison, or if the plan has moves that would fail.
+    /// Fails if missing measurements leave fewer than two groups to compare. Also fails if the plan has moves that
+    /// would fail.
     pub fn verdict(&self) -> Result<(), Failure> {
         let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
         let not_checked = reasons.filter(|why| why.starts_with(NOT_CHECKED)).count();
         if self.compared() < 2 && self.compared() + not_checked >= 2 {
             let why = format!("{not_checked} of {} groups have no recent figures", self.groups.len());
             return Err(Failure::new(Exit::Unavailable, "no groups could be compared", why)
-                .fix("find silent agents with `reeve status`; after a restart, try again in a minute"));
+                .fix("check the agents with `reeve status`; after a restart, try again in a minute"));
         }
         match self.moves.iter().filter(|step| step.plan.failure.is_some()).count() {
             0 => Ok(()),
@@ -317,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_figures_fail_a_plan_only_if_they_leave_nothing_to_compare() {
+    fn a_plan_fails_for_missing_measurements_only_if_fewer_than_two_groups_remain() {
         let silent = "not checked: agent vn-2 has sent no recent figures";
         let cases: [(&[&str], Option<Exit>); 6] = [
             (&[""], None),

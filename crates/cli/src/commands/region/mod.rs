@@ -29,9 +29,9 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct Create {
-    /// a-z, 0-9 and '-'
+    /// The region's name, made of a-z, 0-9 and '-'
     name: String,
-    /// Display name
+    /// The name to display; by default the region's name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
     #[command(flatten)]

@@ -16,7 +16,9 @@ use crate::session::{Colour, Session};
 )]
 #[group(skip)]
 pub struct Resolve {
-    /// A domain or URL, a slug, or kind:value with domain, slug, header or subject
+    /// A domain, a URL, a slug, or KIND:VALUE
+    ///
+    /// KIND is domain, slug, header or subject.
     #[arg(required_unless_present = "header", conflicts_with = "header")]
     target: Option<String>,
     /// A header of the request

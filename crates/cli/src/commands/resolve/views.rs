@@ -26,7 +26,7 @@ pub struct ResolveResult {
     pub read: Vec<Endpoint>,
     pub schema_version: u32,
     pub claims: Vec<Claim>,
-    /// Left out while there are none.
+    /// The tenant's settings. The output omits this field if the tenant has no settings.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
     pub mod_revision: u64,

@@ -1,4 +1,4 @@
-//! Waits for a rollout, prints its progress, and maps how it stopped to an exit code.
+//! Waits for a rollout, prints its progress, and maps its outcome to an exit code.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The shortest interval between progress lines within a wave.
 const PRINT_EVERY: Duration = Duration::from_secs(2);
 
-/// Returns the rollout once it has ended, or is paused and none of its migrations is running.
+/// Waits until the rollout has ended or is paused, and its running migrations have finished. Returns the rollout.
 pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
     let id = rollout.id.clone();
     let left = |exit, why: &str| {
@@ -24,7 +24,7 @@ pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Re
     };
     tokio::select! {
         stopped = follow(session, rollout) => stopped,
-        // A rollout may take days, so there is no default limit.
+        // A rollout may take days, so there is no default timeout.
         () = tokio::time::sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => {
             left(Exit::TimedOut, "the wait timed out; the rollout continues")
         }
@@ -76,7 +76,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
             Failure::new(Exit::NeedsPerson, what, &rollout.detail).fix(format!(
                 "remove the cause, then run `reeve rollout exec {channel} --name {} -- COMMAND` again. To change or \
                  withdraw a migration, abort the rollout if it is open, and use a new name. A database that has run \
-                 the migration keeps its changes, so also add a migration that undoes them if present",
+                 the migration keeps its changes, so also add a migration that undoes those changes where they exist",
                 rollout.to_version_name
             ))
         }
@@ -85,7 +85,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
             format!("{id} has ended, and {failed} of its tenants failed"),
             "",
         )
-        .fix("remove the cause, then run `reeve tenant migrate` for each"),
+        .fix("remove the cause, then run `reeve tenant migrate` for each failed tenant"),
         State::Aborted => Failure::new(Exit::Conflict, format!("{id} was aborted"), &rollout.detail),
         _ => Failure::new(Exit::NeedsPerson, format!("{id} is paused"), &rollout.detail).fix(format!(
             "remove the cause, or correct the file with `reeve schema push {channel} DIR --repair`; \

@@ -33,7 +33,7 @@ enum Verb {
     /// List the open rollouts and the last 100 that ended
     #[command(after_help = "Examples:\n  reeve rollout ls\n  reeve rollout ls shop -o json")]
     Ls {
-        /// Only those of this channel
+        /// Only the rollouts of this channel
         channel: Option<String>,
     },
     /// Show a rollout's waves, its running tenants, and each failed tenant's error
@@ -41,9 +41,9 @@ enum Verb {
         after_help = "Examples:\n  reeve rollout status shop\n  reeve rollout status ro_0123456789ab --wait"
     )]
     Status {
-        /// Its id, or a channel's name for its latest rollout
+        /// The rollout's id, or a channel's name to select that channel's latest rollout
         rollout: String,
-        /// Show its progress until it ends or pauses
+        /// Show the rollout's progress until it ends or pauses
         #[arg(long, visible_alias = "watch")]
         wait: bool,
     },
@@ -52,7 +52,7 @@ enum Verb {
     Pause(Target),
     /// Resume a paused rollout and retry its failed tenants
     #[command(
-        after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIt also ends the soak time after a wave."
+        after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIf the rollout is waiting after a wave (--soak), this command ends the wait."
     )]
     Resume {
         #[command(flatten)]
@@ -63,7 +63,7 @@ enum Verb {
         /// A new failure budget: a number of tenants, or a percentage
         #[arg(long, value_name = "N")]
         max_failures: Option<String>,
-        /// Show its progress until it ends or pauses
+        /// Show the rollout's progress until it ends or pauses
         #[arg(long)]
         wait: bool,
     },
@@ -72,15 +72,15 @@ enum Verb {
     Abort(Target),
     /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
-        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nIt lists the down scripts and what they drop, and on a terminal asks first. New tenants then get the earlier version, even after a push, until a rollout finishes with most tenants at a later one."
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nThis command lists the down scripts and the data that they drop. On a terminal, it then asks for confirmation. After the rollback, new tenants get the earlier version, even if you push a newer version. This lasts until a rollout finishes with most tenants at a later version."
     )]
     Rollback {
         #[command(flatten)]
         target: Target,
-        /// Do not ask on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Show its progress until it ends or pauses
+        /// Show the rollout's progress until it ends or pauses
         #[arg(long)]
         wait: bool,
     },
@@ -88,7 +88,7 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// Its id, or a channel's name for its latest rollout
+    /// The rollout's id, or a channel's name to select that channel's latest rollout
     rollout: String,
     #[command(flatten)]
     trial: DryRunArgs,
@@ -120,8 +120,9 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
                 // Use the id: by the time the user answers, a channel's name could refer to a later rollout.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // This dry run was only for information, so ignore its error. The real request below reports the same
-                // error, or succeeds if it repeats the request id of a successful rollback.
+                // The user was not asked, so the dry run in `confirm_rollback` was only for information. Ignore its
+                // error. The real request below reports the same error, or succeeds if it repeats the request id of a
+                // successful rollback.
                 _ => {}
             }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await
@@ -129,7 +130,8 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Lists the down scripts that a rollback would run, asks, and returns the rollout's id.
+/// Lists the down scripts that a rollback would run, and asks for confirmation if `asks` is set. Returns the rollout's
+/// id.
 async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Result<String, Failure> {
     const STAYS: &str = "the rollout was not rolled back";
     let request = v1::ManageRolloutRequest {
@@ -144,7 +146,8 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
     let planned = response.into_inner().rollout.unwrap_or_default();
     let versions = schema::Versions::of(session, &planned.channel).await?;
     let mut numbers = planned.down_versions;
-    // An older registry does not say which down scripts it runs, so assume those of all versions in the range.
+    // An older registry does not report which down scripts it will run. Assume that it runs the down script of every
+    // version in the rollout's range.
     if planned.from_version_name.is_empty() && numbers.is_empty() {
         numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
     }
@@ -174,7 +177,7 @@ async fn manage(
     answer(session, response.into_inner().rollout.unwrap_or_default(), target.trial, verb, wait).await
 }
 
-/// Prints a rollout: as planned in a dry run, as it is now, or after waiting for it to stop.
+/// Prints a rollout. With `wait`, first waits for the rollout to end or pause, unless this is a dry run.
 async fn answer(
     session: &Session,
     rollout: v1::Rollout,

@@ -15,7 +15,7 @@ use crate::session::{Session, duration};
 /// Migrate a channel's tenants: first a canary, then waves
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version are not changed."
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are already past the target version are not changed."
 )]
 pub struct Start {
     /// The channel's name
@@ -27,7 +27,7 @@ pub struct Start {
     waves: WaveArgs,
     #[command(flatten)]
     locks: LockArgs,
-    /// Show its progress until it ends or pauses
+    /// Show the rollout's progress until it ends or pauses
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -43,17 +43,21 @@ pub(super) struct WaveArgs {
     /// Only tenants with this label; may be repeated
     #[arg(long, value_parser = label, value_name = "KEY=VALUE")]
     label: Vec<(String, String)>,
-    /// The first wave: these tenants, or this many [default: 1]
+    /// The first wave, as a list of tenants or a number of tenants [default: 1]
     #[arg(long, value_delimiter = ',', value_name = "TENANTS|N")]
     canary: Vec<String>,
-    /// The next waves, each one of: 25%, region=NAME, KEY=VALUE, region (one per region), label:KEY (one per value).
-    /// The remaining tenants make a last wave [default: 10%,50%]
+    /// The waves after the canary [default: 10%,50%]
+    ///
+    /// Each entry is a percentage such as 25%, region=NAME, or a label as KEY=VALUE. The entry `region` makes one wave
+    /// per region, and label:KEY makes one wave per value of that label. The remaining tenants form the last wave.
     #[arg(long, value_delimiter = ',', value_name = "WAVES")]
     waves: Vec<String>,
-    /// Tenants migrated at once on one PostgreSQL instance
+    /// How many tenants to migrate at once on one PostgreSQL instance
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
     per_instance: u32,
-    /// Pause when more tenants have failed: a number or a percentage. A failed canary always pauses
+    /// Pause the rollout when more than this many tenants have failed
+    ///
+    /// Give a number or a percentage. A failed canary always pauses the rollout.
     #[arg(long, default_value = "0", value_name = "N")]
     max_failures: String,
     /// How long to wait after each wave

@@ -15,7 +15,9 @@ use crate::session::Session;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
-/// Find tenants whose schema differs from their version's, and name the objects
+/// Find tenants whose schema has drifted, and list the objects that differ
+///
+/// Each tenant's database is compared with the schema that its migrations should have produced.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve schema drift shop\n  reeve schema drift shop --tenant cho-ray\n  reeve schema drift shop --last -o json\n\nExits with 10 if a tenant has drifted or could not be checked. Every tenant is also checked once a day."

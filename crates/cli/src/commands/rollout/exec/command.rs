@@ -22,7 +22,8 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// How long output is read after the command has ended. The limit is needed because a background process of the
 /// command may keep the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
-/// These variables would send libpq to another server, or make it require TLS.
+/// The variables to remove from the command's environment. They would send libpq to another server, or make libpq
+/// require TLS.
 const OVERRIDING: [&str; 7] = [
     "PGSERVICE",
     "PGHOSTADDR",
@@ -47,7 +48,7 @@ impl Login<'_> {
     }
 }
 
-/// Refuses a program that cannot be found, before anything is changed.
+/// Fails if the command's program cannot be found. This check runs before anything is changed.
 pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
     let program = Path::new(command.first().map(OsString::as_os_str).unwrap_or_default());
     let is_program = |path: &Path| {

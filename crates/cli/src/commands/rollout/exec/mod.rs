@@ -26,23 +26,29 @@ const NOT_STARTED: &str = "no rollout was started";
 /// Migrate a channel's tenants with your own tool, such as Django or TypeORM
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout exec shop --name 1.4.0 -- python manage.py migrate\n  reeve rollout exec shop --name 1.5.0 --canary staging --max-failures 2% -- npx typeorm migration:run -d dist/db.js\n\nThe command runs on this machine: first for the channel's template, which new tenants are copies of, then once per tenant. DATABASE_URL and PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE hold a login that ends with it.\nTo resume after a failure or an interruption, run the same again."
+    after_help = "Examples:\n  reeve rollout exec shop --name 1.4.0 -- python manage.py migrate\n  reeve rollout exec shop --name 1.5.0 --canary staging --max-failures 2% -- npx typeorm migration:run -d dist/db.js\n\nYour command runs on this machine, first for the channel's template and then once per tenant. New tenants are created as copies of the template. Your command gets a login in DATABASE_URL, and also in PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE. The login lasts until your command exits.\nTo resume after a failure or an interruption, run `reeve rollout exec` again with the same arguments."
 )]
 pub struct Exec {
-    /// The channel's name; the first version creates it
+    /// The channel's name; the channel is created with its first version
     channel: String,
-    /// A name for the new version, such as your release. The newest version's name migrates the tenants that lack it
+    /// A name for the new version, such as your release number
+    ///
+    /// If you give the name of the newest version, the tenants that are not yet at that version are migrated.
     #[arg(long, value_name = "VERSION")]
     name: String,
     #[command(flatten)]
     waves: WaveArgs,
-    /// Commands that run at once on this machine
+    /// How many commands may run at once on this machine
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
     jobs: u32,
-    /// How long a statement may wait for a lock, and so block the tenant's queries, before it fails
+    /// How long a statement may wait for a lock before it fails
+    ///
+    /// While the statement waits, it blocks the tenant's queries.
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     lock_timeout: Duration,
-    /// Extensions that need a superuser, for the agent to create in the template and in each tenant
+    /// Extensions that only a superuser can create
+    ///
+    /// The agent creates them in the template and in each tenant.
     #[arg(long = "extension", value_delimiter = ',', value_name = "NAME")]
     extensions: Vec<String>,
     /// When resuming, skip the failed tenants instead of retrying them
@@ -50,7 +56,7 @@ pub struct Exec {
     skip_failed: bool,
     #[command(flatten)]
     trial: DryRunArgs,
-    /// The program and its arguments. No shell reads them
+    /// The program and its arguments; they are run without a shell
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }

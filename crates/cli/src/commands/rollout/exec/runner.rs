@@ -19,8 +19,8 @@ use crate::session::Session;
 use crate::{transfer, wait};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long to wait after an attempt before connecting again. The operation still lists the agent's old port until the
-/// agent's next heartbeat. A port that is listed after this time belongs to a new attempt.
+/// How long to wait after an attempt before connecting again. The operation keeps listing the finished attempt's port
+/// until the agent's next heartbeat. After this wait, a listed port belongs to a new attempt.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Runner<'a> {
@@ -76,8 +76,8 @@ impl<'a> Runner<'a> {
         served.map(drop)
     }
 
-    /// Runs the command for each attempt of an operation, until the operation ends. Without a slug, the operation
-    /// builds the template, and the template's dump is returned too.
+    /// Runs the command for each attempt of an operation, until the operation ends. `slug` is `None` for the operation
+    /// that builds the template. In that case, the template's dump is returned too.
     pub(super) async fn serve_operation(
         &self,
         id: &str,

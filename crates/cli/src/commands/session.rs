@@ -19,7 +19,7 @@ pub struct SessionArgs {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List who is signed in, in a browser or with `reeve login`
+    /// List the open sessions, both from browsers and from `reeve login`
     #[command(after_help = "Examples:\n  reeve session ls\n  reeve session ls -o wide")]
     Ls,
     End(End),
@@ -31,7 +31,7 @@ enum Verb {
     after_help = "Examples:\n  reeve session end s_3f9a1c2e7b5d4a60 --reason 'left open on a shared computer'\n\nThe person can sign in again. To prevent that, use `reeve principal revoke`."
 )]
 struct End {
-    /// Its id, as `reeve session ls` shows it
+    /// The session's id, as shown by `reeve session ls`
     session_id: String,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
@@ -46,7 +46,9 @@ struct End {
     after_help = "Examples:\n  reeve logout\n  reeve logout --all\n\nYou stay signed in at the identity provider."
 )]
 pub struct Logout {
-    /// End all of your sessions, in every browser and on every machine. An enrolled certificate keeps working
+    /// End all of your sessions, in every browser and on every machine
+    ///
+    /// An enrolled certificate keeps working.
     #[arg(long)]
     all: bool,
 }

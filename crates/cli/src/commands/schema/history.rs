@@ -10,13 +10,19 @@ use crate::failure::Failure;
 
 #[derive(Debug, Args)]
 pub(super) struct HistoryArgs {
-    /// Accept changed files that tenants have applied; only tenants that have not applied them run the new text
+    /// Accept changes to files that tenants have already applied
+    ///
+    /// Only tenants that have not yet applied such a file run its new text.
     #[arg(long)]
     repair: bool,
-    /// Take the folder's first file as a baseline for the oldest versions, which the folder no longer has
+    /// Use the folder's first file as a baseline
+    ///
+    /// The baseline replaces the channel's oldest versions, whose files were removed from the folder.
     #[arg(long)]
     squash: bool,
-    /// Accept a new version that sorts before a pushed one, and apply it after that one
+    /// Accept a new version that sorts before an already pushed version
+    ///
+    /// The new version is applied after the versions that were already pushed.
     #[arg(long)]
     allow_out_of_order: bool,
 }
@@ -48,7 +54,7 @@ impl HistoryArgs {
         channel: &v1::SchemaChannel,
     ) -> Result<Changes<'a>, Failure> {
         if self.allow_out_of_order && folder.layout == Layout::GolangMigrate {
-            let why = "its history table holds one number, and cannot record that a lower one ran later";
+            let why = "its history table holds only one version number, so it cannot record that a lower version ran later";
             let failure = Failure::usage("golang-migrate cannot run migrations out of order", why);
             return Err(failure.fix("renumber the new file so that it comes last"));
         }
@@ -63,7 +69,8 @@ impl HistoryArgs {
         };
         let mut repair = Vec::new();
         for file in files.iter().copied().chain(squash.iter().map(|squash| squash.baseline)) {
-            // Compare a baseline only with the stored baseline, since it may share its name with a version it replaces.
+            // A baseline may have the same name as a version that it replaces, so compare it only with the stored
+            // baseline.
             let is_baseline = squash.as_ref().is_some_and(|squash| squash.baseline.name == file.name);
             let candidates = versions.iter().filter(|_| !is_baseline).chain(&baseline);
             let mut namesakes = candidates.filter(|old| old.name == file.name).peekable();
@@ -74,8 +81,8 @@ impl HistoryArgs {
                 repair.push(file.name.clone());
             }
         }
-        // Once a channel has accepted a version out of order, its order differs from the folder's at every later push.
-        // Those pushes are allowed without the flag.
+        // Once a channel has accepted a version out of order, the channel and the folder list the versions in
+        // different orders. Later pushes do not need `--allow-out-of-order` for that difference.
         let places = files.iter().filter_map(|file| versions.iter().position(|old| old.name == file.name));
         let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
         let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
@@ -124,7 +131,7 @@ impl Changes<'_> {
     }
 }
 
-/// Such as `B2__all, for V1__a to V2__b`.
+/// Describes a baseline and the versions that it replaces, such as `B2__all, for V1__a to V2__b`.
 pub(super) fn describe_baseline(name: Option<&String>, versions: &[String]) -> String {
     match (name, versions) {
         (Some(name), [only]) => format!("{name}, for {only}"),

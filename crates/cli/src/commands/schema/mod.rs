@@ -1,4 +1,4 @@
-//! `reeve schema`: pushes migration folders to the registry, and shows what it stores.
+//! `reeve schema`: pushes migration folders to the registry, and shows the stored migrations.
 
 mod drift;
 mod history;
@@ -40,7 +40,7 @@ pub struct Schema {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Push(Box<push::Push>),
-    /// List the schema channels: pushed ones, and folders on agents
+    /// List the schema channels, whether pushed or kept as folders on agents
     #[command(after_help = "Examples:\n  reeve schema ls\n  reeve schema ls -o json")]
     Ls,
     Show(show::Show),
@@ -51,7 +51,7 @@ enum Verb {
     Delete {
         /// The channel's name
         channel: String,
-        /// The channel's name again; asked for on a terminal
+        /// The channel's name again, to confirm; on a terminal, you are prompted for it
         #[arg(long, value_name = "CHANNEL")]
         confirm: Option<String>,
         #[command(flatten)]
@@ -112,7 +112,8 @@ async fn delete(
     }
 }
 
-/// Converts the refusal of a migration or a rollout. The registry's message already says what to do.
+/// Converts the registry's refusal of a migration or a rollout into a `Failure`. Drops the generic hint if the
+/// registry's message already explains what to do.
 pub(crate) fn refused(status: tonic::Status, what: &str) -> Failure {
     let failure = Failure::from(status).doing(what);
     match failure.reason {
@@ -121,7 +122,7 @@ pub(crate) fn refused(status: tonic::Status, what: &str) -> Failure {
     }
 }
 
-/// A pushed channel with its list of files.
+/// Fetches a pushed channel with its list of files.
 pub(crate) async fn get(session: &Session, channel: &str) -> Result<v1::SchemaChannel, Failure> {
     let request = v1::GetSchemaRequest { channel: channel.to_owned(), ..Default::default() };
     let response = session.api()?.schemas().get_schema(session.ask(request)).await?;

@@ -11,31 +11,49 @@ use crate::commands::tenant::create::label;
 
 #[derive(Debug, Args)]
 pub(super) struct OptionArgs {
-    /// A role name in the files, and the tenant's role that it stands for: application, reader, owner or none. Also applies to later pushes
+    /// Map a role name in the files to one of the tenant's roles
+    ///
+    /// ROLE is application, reader, owner or none. Later pushes keep this setting.
     #[arg(long, value_delimiter = ',', value_parser = role, value_name = "NAME=ROLE")]
     role: Vec<(String, String)>,
-    /// What the application may do: everything that no file revokes, or only what the files grant. Also applies to later pushes
+    /// Which privileges the application's role gets
+    ///
+    /// With `stated`, the role gets only the privileges that the files grant. Otherwise it gets its privileges
+    /// automatically, except those that a file revokes. Later pushes keep this setting.
     #[arg(long, value_parser = GRANTS)]
     grants: Option<String>,
-    /// For tables with row-level security and no policy: show the application all rows (allow) or no rows (deny), or fail the migration (refuse). Also applies to later pushes
+    /// How to treat a table that has row-level security but no policy
+    ///
+    /// With `allow`, the application sees all rows. With `deny`, it sees no rows. With `refuse`, the migration fails.
+    /// Later pushes keep this setting.
     #[arg(long, value_parser = ["allow", "deny", "refuse"], value_name = "CHOICE")]
     tables_without_policies: Option<String>,
-    /// SQL to run once in each new database, before the first version. Also applies to later pushes
+    /// SQL to run once in each new database, before the first version
+    ///
+    /// Later pushes keep this script.
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) bootstrap: Option<PathBuf>,
     /// Remove the channel's bootstrap script
     #[arg(long, conflicts_with = "bootstrap")]
     remove_bootstrap: bool,
-    /// When new tenants get a pushed version: at once, or after its rollout has finished. Also applies to later pushes
+    /// When new tenants get a pushed version: at once, or after it is rolled out
+    ///
+    /// Later pushes keep this setting.
     #[arg(long, value_parser = ["at-once", "after-rollout"], value_name = "WHEN")]
     new_tenants: Option<String>,
-    /// An object that drift checks leave out, such as 'table public.tmp_*'; may be repeated. It replaces the channel's list, and '' empties that
+    /// An object to exclude from drift checks, such as 'table public.tmp_*'
+    ///
+    /// May be repeated. The values replace the channel's current list. Pass '' to clear the list.
     #[arg(long, value_name = "OBJECT")]
     drift_ignore: Vec<String>,
-    /// Tables whose reads and writes are audited, such as patient,clinical.*; needs pgaudit. It replaces the channel's list, and '' empties that
+    /// Tables whose reads and writes are audited, such as patient,clinical.*
+    ///
+    /// Needs pgaudit. The values replace the channel's current list. Pass '' to clear the list.
     #[arg(long, value_delimiter = ',', value_name = "TABLE", alias = "audit-table")]
     audit_tables: Vec<String>,
-    /// A PostgreSQL setting of the tenants' databases, such as intervalstyle=iso_8601; NAME= removes one. Also applies to later pushes
+    /// A PostgreSQL setting for the tenants' databases, such as intervalstyle=iso_8601
+    ///
+    /// Later pushes keep the setting. To remove it, pass NAME= without a value.
     #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
 }

@@ -29,21 +29,29 @@ pub struct Push {
     /// The migration folder, or one file written by pg_dump
     #[arg(value_hint = clap::ValueHint::AnyPath)]
     dir: PathBuf,
-    /// SQL to run once in each new tenant, a file or a folder; without it the channel keeps its seeds
+    /// A file or folder of SQL to run once in each new tenant
+    ///
+    /// Without this flag, the channel keeps its current seeds.
     #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     seed: Option<PathBuf>,
     /// Remove the channel's seeds
     #[arg(long, conflicts_with = "seed")]
     remove_seeds: bool,
-    /// The folder's layout; by default the channel's, or detected on the first push
+    /// The folder's layout
+    ///
+    /// The first push detects the layout. Later pushes use the channel's layout by default.
     #[arg(long, value_parser = layout_parser(), ignore_case = true)]
     layout: Option<Layout>,
-    /// Replace changed or missing versions, or the layout, if no tenant has applied them
+    /// Replace versions that were changed or removed, or change the layout
+    ///
+    /// This works only if no tenant has applied the affected versions.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
     history: HistoryArgs,
-    /// Let the channel's tenants have large objects, from now on; existing ones get them with their next migration
+    /// Allow large objects in the channel's tenants from now on
+    ///
+    /// For an existing tenant, this takes effect with its next migration.
     #[arg(long)]
     large_objects: bool,
     #[command(flatten)]
@@ -97,8 +105,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     })?;
     let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
-    // If the folder needs a recent agent, send options even when they are all defaults: the registry withholds any
-    // channel that has options from older agents.
+    // The registry does not give older agents a channel that has options. So if the folder needs a recent agent, send
+    // the options even when they all have their default values.
     let needs_options = before.options.is_some()
         || merged != Default::default()
         || folder.bootstrap.is_some()
@@ -147,7 +155,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     result.history = options.changes.report(&before);
     if let Some(baseline) = &result.history.baseline {
         session.say(&format!(
-            "note: only new tenants run {baseline}, and it was not checked against the versions that it stands for; \
+            "note: only new tenants run {baseline}, and it was not checked against the versions that it replaces; \
              `reeve schema drift {channel}` compares the existing tenants with it"
         ));
     }
@@ -203,7 +211,7 @@ pub(crate) fn read(dir: &Path, options: &Options) -> Result<Folder, Failure> {
     })
 }
 
-/// `None` if the channel has not been pushed.
+/// Parses the channel's stored layout. Returns `None` if the channel has not been pushed.
 fn channel_layout(layout: &str) -> Result<Option<Layout>, Failure> {
     if layout.is_empty() {
         return Ok(None);

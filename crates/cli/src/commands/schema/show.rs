@@ -1,4 +1,4 @@
-//! `reeve schema show`: a pushed channel's migrations, or the SQL of one.
+//! `reeve schema show`: lists a pushed channel's migrations, or prints the SQL of one migration.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
 use crate::session::Session;
 
-/// Show a pushed channel's versions, or the SQL of one
+/// Show a pushed channel's versions, or the SQL of one version
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve schema show shop\n  reeve schema show shop V3\n  reeve schema show shop 20240611_add_orders"

@@ -1,4 +1,4 @@
-//! `reeve schema status`: how many tenants have which version, and which are behind.
+//! `reeve schema status`: counts the tenants at each version, and lists the tenants that are behind.
 
 use clap::Args;
 use reeve_client::v1;
@@ -25,7 +25,9 @@ pub struct Status {
     /// List every tenant, not only the first 20 that are behind
     #[arg(id = "all", long = "tenants")]
     all: bool,
-    /// Only this tenant, and the time just before each of its migrations, for point-in-time restore
+    /// Show only this tenant, with its restore points
+    ///
+    /// A restore point is the time just before one of the tenant's migrations. Use it for a point-in-time restore.
     #[arg(long, conflicts_with = "all")]
     tenant: Option<String>,
 }
@@ -132,7 +134,7 @@ struct Tenant {
     id: String,
     slug: String,
     version: u32,
-    /// Applied versions that come after a missing one.
+    /// The versions that the tenant has applied although it lacks an earlier version.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     later_versions: Vec<u32>,
     wanted_version: u32,

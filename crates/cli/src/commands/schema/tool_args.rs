@@ -10,25 +10,36 @@ use crate::failure::Failure;
 
 #[derive(Debug, Args)]
 pub(super) struct ToolArgs {
-    /// The schemas in which migrations and applications look for names; missing ones are created. Also applies to later pushes
+    /// The search_path for migrations and applications
+    ///
+    /// Schemas that do not exist are created. Later pushes keep this setting.
     #[arg(long, value_delimiter = ',', value_name = "SCHEMAS")]
     search_path: Vec<String>,
-    /// The tool's default schema: it comes first in the search_path, and holds the history table. Also applies to later pushes
+    /// The migration tool's default schema
+    ///
+    /// This schema comes first in the search_path, and holds the history table. Later pushes keep this setting.
     #[arg(long, value_name = "SCHEMA")]
     default_schema: Option<String>,
-    /// The tool's history table, if it is not the default one. Also applies to later pushes
+    /// The migration tool's history table, if it differs from the tool's default
+    ///
+    /// Later pushes keep this setting.
     #[arg(long, value_name = "[SCHEMA.]NAME")]
     history_table: Option<String>,
-    /// A further folder of the same tool, with a schema and a history table of its own, which runs before DIR; may be repeated
+    /// An additional migration folder with its own schema and history table
+    ///
+    /// The folder must be for the same tool as the main folder. Its migrations run before those of the main folder.
+    /// May be repeated.
     #[arg(long = "history", value_parser = history, value_name = "SCHEMA=DIR")]
     histories: Vec<(String, PathBuf)>,
-    /// Flyway: a further folder of migrations; may be repeated
+    /// Flyway: an additional folder of migrations; may be repeated
     #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     location: Vec<PathBuf>,
-    /// Flyway: the value of a placeholder, which is stored in the registry as plain text; may be repeated
+    /// Flyway: the value of a placeholder; may be repeated
+    ///
+    /// The value is stored in the registry as plain text.
     #[arg(long, value_parser = placeholder, value_name = "NAME=VALUE")]
     placeholder: Vec<(String, String)>,
-    /// Flyway: the files have no placeholders, and what looks like one is plain text
+    /// Flyway: treat anything that looks like a placeholder as plain text
     #[arg(long, conflicts_with = "placeholder")]
     no_placeholders: bool,
 }
@@ -90,7 +101,7 @@ impl ToolArgs {
             && self.histories.iter().any(|(schema, _)| schema == main)
         {
             return Err(Failure::usage(
-                format!("schema {main} holds the history of the main folder already"),
+                format!("schema {main} already holds the history table of the main folder"),
                 "",
             )
             .fix("give each history a schema of its own"));
@@ -107,7 +118,7 @@ impl ToolArgs {
         if path.iter().any(|name| name == "$user") {
             let failure = Failure::usage(
                 "the search_path cannot have $user",
-                "a tenant's roles have names of their own",
+                "$user means the role's name, and each tenant's roles have different names",
             );
             return Err(failure.fix("name the schema itself"));
         }
@@ -131,7 +142,7 @@ impl ToolArgs {
     fn history(&self, layout: Layout, channel: &v1::SchemaChannel) -> Option<(String, String)> {
         let current = Setup::new(layout, Vec::new(), &channel.history_table);
         let (schema, name) = current.history_names()?;
-        // `--default-schema` does not move the history table of Drizzle or Supabase, which has a schema of its own.
+        // Drizzle and Supabase keep their history table in a dedicated schema, so `--default-schema` does not move it.
         let default_schema = self.default_schema.as_deref().filter(|_| layout.history_schema() == "public");
         let given = self.history_table.as_deref();
         let (schema, name) = given

@@ -22,19 +22,22 @@ pub(super) struct Check {
     pub(super) check_detail: String,
 }
 
-/// The id of a trial's operation, or why no trial can be made. Any other refusal is a failure.
+/// Interprets the response to a request for a trial. Returns `Ok(Ok(id))` with the id of the trial's operation, or
+/// `Ok(Err(reason))` if a trial is not possible. Any other refusal is a `Failure`.
 pub(crate) fn started(response: Result<String, tonic::Status>) -> Result<Result<String, String>, Failure> {
     match response.map_err(Failure::from) {
         Ok(id) if id.is_empty() => Ok(Err("the registry is too old for a trial".to_owned())),
         Ok(id) => Ok(Ok(id)),
         Err(failure) => match (failure.reason, failure.field.as_deref()) {
             (Some(ErrorReason::NoCapacity), _) | (_, Some("region")) => {
-                Ok(Err("no server can take a scratch database".to_owned()))
+                Ok(Err("no server can host a scratch database".to_owned()))
             }
             (Some(ErrorReason::ClusterVersionTooLow), _) => {
                 Ok(Err("a trial needs cluster version 11".to_owned()))
             }
-            (Some(ErrorReason::PermissionDenied), _) => Ok(Err("a policy denies you schema.try".to_owned())),
+            (Some(ErrorReason::PermissionDenied), _) => {
+                Ok(Err("a policy denies you the action schema.try".to_owned()))
+            }
             _ => Err(failure),
         },
     }

@@ -11,9 +11,9 @@ use tonic::Request;
 use super::history::Changes;
 use crate::failure::Failure;
 
-/// Chunk bytes in one request; the registry's default limit is 1 MiB.
+/// The maximum total size of the chunks in one request. By default, the registry limits a request to 1 MiB.
 const BATCH_BYTES_MAX: usize = 768 << 10;
-/// The most bytes that a chunk adds to a request in addition to its content.
+/// The maximum encoding overhead of one chunk in a request.
 const CHUNK_OVERHEAD_BYTES: usize = 8;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -121,8 +121,9 @@ impl Planned<'_> {
             || self.request.baseline.iter().any(|baseline| baseline.name == *name)
     }
 
-    /// Whether the push adds or repairs a version that the baseline covers. Such a version needs a second trial without
-    /// the baseline: existing tenants run it, but new tenants and the first trial skip it.
+    /// Whether the push adds or repairs a version that the baseline replaces. The first trial runs the baseline, as a
+    /// new tenant does, and so skips that version. Existing tenants do run the version, so it needs a second trial
+    /// without the baseline.
     pub(super) fn stores_squashed(&self) -> bool {
         let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
         let is_first_push = self
@@ -133,7 +134,7 @@ impl Planned<'_> {
         !is_first_push && self.request.baseline_versions.iter().any(is_new)
     }
 
-    /// Returns the id of the trial's operation.
+    /// Uploads the missing chunks and starts a trial. Returns the id of the trial's operation.
     pub(super) async fn start_trial(
         &mut self,
         trial_without_baseline: bool,

@@ -13,7 +13,7 @@ pub(crate) fn label(name: &str, number: u32) -> String {
     if name.is_empty() { number.to_string() } else { name.to_owned() }
 }
 
-/// A pushed channel's versions. Empty for a channel that was not pushed, and exists only as a folder on agents.
+/// A pushed channel's versions. The list is empty if the channel exists only as a folder on agents.
 #[derive(Debug, Default)]
 pub(crate) struct Versions(pub v1::SchemaChannel);
 
@@ -64,14 +64,17 @@ impl Versions {
         }
         if is_zero_time(date) {
             return Err(format!(
-                "{date} was not found among the channel's versions; give the version's whole name, or 0 for the empty database"
+                "{date} was not found among the channel's versions; give the version's full name, or 0 for the empty database"
             ));
         }
         version_names::find(&self.0.name, &versions, text)
     }
 
-    /// Returns the number of the version that was `found` for `text`. A bare number is taken as a position, and a note
-    /// names the file. If the number also matches another version's name and `may_ask` is set, the user chooses.
+    /// Returns the number of the version that was `found` for `text`.
+    ///
+    /// If `text` is a bare number, it is read as a position in the channel, and a note shows the user which file that
+    /// is. The number may also match another version's name. In that case, if `may_ask` is set, the user chooses
+    /// between the two versions.
     pub(crate) fn settle(
         &self,
         session: &Session,
@@ -112,8 +115,8 @@ impl Versions {
 
     /// Returns the version's number, if the channel has the version, and the text to send in a request.
     ///
-    /// Every cluster version must read that text the same way. So it is the version's full name, unless the name looks
-    /// like a number. In that case it is the version's number.
+    /// Older and newer registries must resolve that text to the same version. The text is therefore the version's full
+    /// name. If the name could be mistaken for a number, the text is the version's number instead.
     pub(crate) fn for_request(
         &self,
         session: &Session,
@@ -140,7 +143,8 @@ impl Versions {
     }
 }
 
-/// Whether this is the version of Diesel's first migration. Users of other tools sometimes copy that convention.
+/// Whether `text` is the all-zero timestamp that Diesel gives its first migration. Users of other tools sometimes copy
+/// that convention.
 fn is_zero_time(text: &str) -> bool {
     text.trim() == "00000000000000"
 }
@@ -173,7 +177,8 @@ pub(crate) async fn version_number(
         (Err(why), _) if !versions.0.versions.is_empty() => Err(Failure::usage(why, "")),
         _ => {
             let what = format!("--schema-version {text} is not a version of channel {channel}");
-            let failure = Failure::usage(what, "only a pushed channel that you may read has version names");
+            let failure =
+                Failure::usage(what, "version names work only if the channel was pushed and you may read it");
             Err(failure.fix("give the version's number; `reeve schema ls` shows the newest"))
         }
     }

@@ -10,14 +10,14 @@ use super::trial::Check;
 use super::warnings::Warning;
 use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
 
-/// The most added versions that the table names. The JSON output has all of them.
+/// The table lists at most this many added versions by name. The JSON output has all of them.
 const NAMED_MAX: usize = 5;
 
 /// A channel without its files.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     name: String,
-    /// "pushed", or "folder" for one that only agents have.
+    /// "pushed", or "folder" if the channel exists only as a folder on agents.
     source: &'static str,
     layout: String,
     newest_version: u32,
@@ -187,7 +187,7 @@ impl Show for PushResult {
             (false, true)
                 if schema.tenants > 0 && (!self.added_versions.is_empty() || self.repeatables_changed) =>
             {
-                let next = format!("Existing tenants get it from `reeve rollout start {}`.", schema.name);
+                let next = format!("To migrate existing tenants, run `reeve rollout start {}`.", schema.name);
                 details.under(format!("pushed {}", schema.name)).and(next)
             }
             (false, true) => details.under(format!("pushed {}", schema.name)),

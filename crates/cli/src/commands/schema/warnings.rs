@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// The most warnings that are printed as text. The JSON output has all of them.
+/// At most this many warnings are printed as text. The JSON output has all of them.
 const SHOWN_MAX: usize = 30;
 
 /// A migration statement that could harm a database that is in use.
@@ -23,7 +23,7 @@ pub struct Warning {
     message: &'static str,
 }
 
-/// Checks the added versions, prints what it finds, and returns it.
+/// Checks the added versions, and prints and returns the warnings.
 pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for version in folder.versions.iter().filter(|version| added.contains(&version.name)) {
@@ -44,7 +44,7 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
             session.say(&format!("warning: this down script cannot run: {error}"));
         }
     }
-    // Show the last ones: in a long history, only the newest versions will run on live tenants.
+    // Show the last warnings, because in a long history only the newest versions will run on live tenants.
     let hidden = warnings.len().saturating_sub(SHOWN_MAX);
     if hidden > 0 {
         session.say(&format!(
@@ -64,8 +64,8 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
     warnings.into_iter().map(view).collect()
 }
 
-/// Checks the files' statements about roles and grants. Warns about those that will have only part of their effect in
-/// a tenant, and refuses those that would leave more access than intended.
+/// Checks the statements about roles and grants in the files. Warns if a statement will not have its full effect in a
+/// tenant. Refuses the push if a role would end up with more access than the statement intends.
 pub(super) fn about_roles(
     session: &Session,
     folder: &Folder,
@@ -79,7 +79,7 @@ pub(super) fn about_roles(
         .filter(|names| names.len() > 1)
     {
         session.complain(&format!(
-            "warning: {} are one role in a tenant, which has the grants and policies of each",
+            "warning: {} map to the same role in a tenant, so that role gets all of their grants and policies",
             names.join(" and ")
         ));
     }
@@ -91,18 +91,18 @@ pub(super) fn about_roles(
             let warning = match note {
                 RoleNote::PartialGrant | RoleNote::RevokesColumn | RoleNote::RevokesDefaultInSchema if options.grants == "stated" => continue,
                 RoleNote::RevokesDefaultInSchema => {
-                    let failure = Failure::usage(place, "automatic grants are for all schemas, so revoking default privileges in one has no effect");
+                    let failure = Failure::usage(place, "automatic grants cover all schemas, so revoking default privileges in one schema has no effect");
                     return Err(failure.fix("push with --grants stated"));
                 }
                 RoleNote::WiderOwner(role) => {
-                    let failure = Failure::usage(place, format!("{role} cannot own a view or a function, which would run with the owner's privileges instead"));
+                    let failure = Failure::usage(place, format!("{role} cannot own a view or a function; the object would belong to the tenant's owner role instead, and run with that role's privileges"));
                     return Err(failure.fix(format!("if that is acceptable, push with --role {role}=owner")));
                 }
-                RoleNote::PartialGrant => "the application is granted some privileges, and has the others automatically; to give it only what the files grant, push with --grants stated".to_owned(),
+                RoleNote::PartialGrant => "this grants the application only some privileges, but automatic grants add the others; to give it only the privileges that the files grant, push with --grants stated".to_owned(),
                 RoleNote::RevokesColumn => "revoking a privilege on a column has no effect while the application has \
-                    it on the whole table; \
+                    that privilege on the whole table; \
                     revoke it on the table, and grant it on the other columns".to_owned(),
-                RoleNote::NameInText(role) => format!("'{role}' is text here, and is not mapped: no role of a tenant has that name"),
+                RoleNote::NameInText(role) => format!("'{role}' appears here in text that is not rewritten, such as a function body; a tenant has no role with that name"),
                 RoleNote::Skipped => "skipped: Reeve sets the attributes, settings and members of a tenant's roles, and their privileges on the database".to_owned(),
                 RoleNote::GrantsCreate => "CREATE on a schema is not granted: only migrations create objects".to_owned(),
                 RoleNote::Unmapped(role) => format!("this block names the role {}, which a tenant does not have; map it with --role", role.escape_debug()),

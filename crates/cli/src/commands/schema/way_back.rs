@@ -15,7 +15,8 @@ use crate::session::Session;
 pub(crate) struct DownScript {
     pub version: u32,
     pub path: String,
-    /// Such as "table visit". The entry for a statement that could not be parsed starts with "not checked".
+    /// The objects that the script drops, such as "table visit". The entry for a statement that could not be parsed
+    /// starts with "not checked".
     pub drops: Vec<String>,
 }
 

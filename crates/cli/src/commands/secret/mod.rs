@@ -29,7 +29,7 @@ enum Verb {
     Age(AgeArgs),
 }
 
-/// Rotate a tenant's password; the old one is disabled once its clients have switched
+/// Rotate a tenant's password, and disable the old one once clients have switched
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve secret rotate cho-ray\n  reeve secret rotate cho-ray --grace 1h --no-wait\n  reeve secret rotate cho-ray --leaked\n\nClients switch automatically. With --leaked, the old password is disabled at once and its sessions are terminated."
@@ -37,7 +37,9 @@ enum Verb {
 struct RotateArgs {
     /// The tenant's id or slug
     tenant: String,
-    /// The password is compromised: do not wait for clients, and terminate all sessions that use it
+    /// Treat the old password as compromised
+    ///
+    /// Do not wait for clients to switch, and terminate all sessions that use the old password.
     #[arg(long, conflicts_with = "grace")]
     leaked: bool,
     /// How long clients may take to switch, 1s to 168h [default: 10m]
@@ -54,7 +56,7 @@ struct RotateArgs {
 /// Show the age of tenants' passwords, and which clients hold them
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve secret age\n  reeve secret age cho-ray --clients\n  reeve secret age --clients -o json\n\nThe oldest come first. BEHIND counts the processes that still hold an older version."
+    after_help = "Examples:\n  reeve secret age\n  reeve secret age cho-ray --clients\n  reeve secret age --clients -o json\n\nThe oldest passwords come first. BEHIND counts the processes that still hold an older version of the password."
 )]
 struct AgeArgs {
     /// A tenant's id or slug; by default all tenants that you may see

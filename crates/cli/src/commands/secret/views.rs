@@ -82,7 +82,7 @@ impl Secrets {
     }
 }
 
-/// Formats an age in its largest unit, since rotation schedules are in days.
+/// Formats an age in a single unit. The largest unit is days, because rotation schedules are given in days.
 fn age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_come_first_and_clients_on_old_versions_are_named() {
+    fn oldest_credentials_come_first_and_clients_on_old_versions_are_marked() {
         let mut secrets = Secrets {
             credentials: vec![secret("hue", 90, 2), secret("cho-ray", 86_400 * 91, 1)],
             freshness: None,

@@ -1,4 +1,4 @@
-//! The checks of `reeve status`. Each asks the registry, and returns what needs attention.
+//! The checks of `reeve status`. Each check queries the registry, and returns the problems that it finds.
 
 use std::cmp::Reverse;
 
@@ -18,9 +18,10 @@ use crate::session::Session;
 
 pub type Found = Result<Vec<Finding>, Failure>;
 
-/// The most problems of one kind that are listed. A final finding names the command that lists all of them.
+/// At most this many problems of one kind are listed. If there are more, a final finding names the command that lists
+/// them all.
 const NAMED_MAX: usize = 10;
-/// A failed maintenance run is reported for this long. By then, a weekly job has replaced it with a newer run.
+/// A failed maintenance run is reported for this long. After that, even a job that runs only weekly has a newer run.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
 /// The kinds of `cluster check` notes that mean "could not be checked". Notes of other kinds are not shown here.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
@@ -73,7 +74,8 @@ fn of_alert(alert: &v1::Alert) -> Finding {
 }
 
 pub async fn tenants(session: &Session) -> Found {
-    // Ask for the warnings of active tenants only: a suspended, provisioning or deleting tenant always has a warning.
+    // Ask for warnings about active tenants only, because a tenant always has a warning while it is suspended, being
+    // provisioned or being deleted.
     let (bad, warned, unknown) = tokio::try_join!(
         with_health(session, Health::Bad, tenant::State::Unspecified, NAMED_MAX + 1),
         with_health(session, Health::Warning, tenant::State::Active, NAMED_MAX + 1),
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_critical_alert_is_named_first_among_many_even_if_it_is_acknowledged() {
+    fn a_critical_alert_is_listed_first_even_if_it_is_acknowledged() {
         let mut open = vec![v1::Alert::default(); 30];
         open.push(v1::Alert {
             kind: "QuotaReached".to_owned(),

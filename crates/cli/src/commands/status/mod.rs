@@ -1,4 +1,4 @@
-//! `reeve status`: says what needs attention in the whole fleet, and what to run next.
+//! `reeve status`: reports the problems in the fleet, and the command to run for each problem.
 
 mod checks;
 mod report;
@@ -24,11 +24,13 @@ pub struct Status {}
 
 pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
     let view = match fetch_view(session).await {
-        // A role that may not read the cluster's status can still run the other checks.
+        // Continue after an authorization error. A role that may not read the cluster's status can still run the
+        // other checks.
         Err(failure) if failure.exit != Exit::Auth => return Err(failure),
         view => view,
     };
-    // Without a leader, skip the checks that need one. Otherwise each would wait for its timeout.
+    // If the registry has no leader, skip the checks that need the leader. Each of them would only wait until it
+    // times out.
     let has_leader = !view.as_ref().is_ok_and(|view| view.leader().is_none());
     let (groups, alerts, tenants, locks, operations, rollouts, maintenance, approvals) = tokio::join!(
         checks::groups(session, &view),

@@ -29,7 +29,7 @@ pub struct Check {
     error: Option<Failure>,
 }
 
-/// A problem. At the level `Note`, it is something that was not checked.
+/// A problem that a check found. A finding with the level `Note` instead reports that something was not checked.
 #[derive(Debug, Serialize)]
 pub struct Finding {
     pub level: Level,
@@ -64,8 +64,8 @@ impl Report {
         report
     }
 
-    /// Fails if a check found a failure or could not be made. A check that the caller's role forbids does not count,
-    /// unless no check at all could be made.
+    /// Returns an error if a check found a failure, or if a check could not run. A check that the caller is not
+    /// authorized to run is ignored, provided that at least one other check ran.
     pub fn outcome(&self) -> Result<(), Failure> {
         if self.checks.iter().any(|check| check.result == "failure") {
             let failure = Failure::new(Exit::Found, "the fleet needs attention", "");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_checked_is_never_reported_as_fine() {
+    fn an_incomplete_check_is_never_reported_as_fine() {
         let failed = |exit| Err(Failure::new(exit, "no answer", ""));
         let unchecked = "no problem was found; not fully checked: b";
         for (first, second, exit, verdict) in [

@@ -20,15 +20,15 @@ use crate::session::{self, Session};
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("when").required(true).args(["after", "never"]),
-    after_help = "Examples:\n  reeve tenant expire cho-ray-test --after 7d --confirm cho-ray-test\n  reeve tenant expire cho-ray-test --never\n\nOnly a tenant that `reeve restore --as` made can expire. Until then it gets no scheduled backups, and it is deleted without a final one. A legal hold postpones that."
+    after_help = "Examples:\n  reeve tenant expire cho-ray-test --after 7d --confirm cho-ray-test\n  reeve tenant expire cho-ray-test --never\n\nOnly a copy made by `reeve restore --as` can expire. A copy that has an expiry gets no scheduled backups, and is deleted without a final backup. A legal hold postpones the deletion."
 )]
 pub struct Expire {
     /// The copy's id or slug
     tenant: String,
-    /// Delete it this long from now, such as 12h or 7d
+    /// Delete the copy this long from now, such as 12h or 7d
     #[arg(long, value_name = "DURATION", value_parser = session::duration)]
     after: Option<Duration>,
-    /// Keep it
+    /// Keep the copy indefinitely
     #[arg(long)]
     never: bool,
     /// The copy's slug, to confirm --after; prompted for on a terminal
@@ -41,7 +41,7 @@ pub struct Expire {
 /// Put a restored copy into real use, so that jobs and change streams include it
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nThe clients' forEachTenant and a channel's change streams skip a tenant that `reeve restore --as` made, until it goes live. It then no longer expires. This cannot be undone."
+    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nUntil a copy made by `reeve restore --as` goes live, it is skipped by forEachTenant in the clients and by a channel's change streams. A live copy no longer expires. Going live cannot be undone."
 )]
 pub struct GoLive {
     /// The copy's id or slug
@@ -200,8 +200,8 @@ pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), F
     check_cluster_version(session, RELEASE_0_2, not_done).await
 }
 
-/// Fails if the cluster version is below `needed`, because the next call could then reach a node
-/// that lacks the feature.
+/// Fails if the cluster version is below `needed`. In such a cluster, some nodes may still run an older release, and
+/// the next call could reach a node that lacks the feature.
 async fn check_cluster_version(session: &Session, needed: u32, not_done: &str) -> Result<(), Failure> {
     match session.cluster_version().await? >= needed {
         true => Ok(()),

@@ -22,12 +22,12 @@ pub(super) const DEFAULT_CHANNEL: &str = "ehr";
     after_help = "Examples:\n  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
 )]
 pub struct Create {
-    /// a-z, 0-9 and '-', 1 to 40 characters
+    /// The tenant's slug: a-z, 0-9 and '-', 1 to 40 characters
     pub slug: String,
-    /// Home region, where its data is stored
+    /// Home region, where the tenant's data is stored
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// Other regions that may hold its data
+    /// Other regions that may hold the tenant's data
     #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
     allow_region: Vec<String>,
     /// Domains that route to this tenant
@@ -42,16 +42,18 @@ pub struct Create {
     /// Schema channel: the set of migrations to apply
     #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
     pub channel: String,
-    /// Schema version: its name in a pushed channel, such as V3, or its number; the newest by default
+    /// Schema version, as a number or, for a pushed channel, a name such as V3. The default is the newest version
     #[arg(long, value_name = "VERSION")]
     schema_version: Option<String>,
-    /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
+    /// ICU locale for sorting text, such as vi-VN. It cannot be changed later. By default, text sorts by code point
     #[arg(long, value_name = "LOCALE")]
     pub locale: Option<String>,
-    /// Place it on a group whose primary is in this zone
+    /// Place the tenant on a group whose primary is in this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// Keep it only on members that are encrypted at rest, or attested to be
+    /// Keep the tenant only on members that are encrypted at rest
+    ///
+    /// A member whose encryption has been attested also qualifies.
     #[arg(long)]
     require_encryption: bool,
     /// Display name
@@ -69,7 +71,9 @@ pub struct Create {
     /// Labels
     #[arg(long, value_delimiter = ',', value_parser = label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// A setting for its services: true, false, a whole number, or text ("900" in double quotes is text)
+    /// A setting for the tenant's services
+    ///
+    /// The value is true, false, a whole number, or text. A value in double quotes, such as "900", is text.
     #[arg(long, value_parser = super::set::setting::pair, value_name = "NAME=VALUE")]
     setting: Vec<(String, Setting)>,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! `reeve tenant errors`: shows the full text of errors, including the values that operations redact.
+//! `reeve tenant errors`: shows the full text of errors, including the values that are redacted in an operation's
+//! error.
 
 use clap::Args;
 use reeve_client::v1;
@@ -13,8 +14,8 @@ const HELP: &str = "Examples:
   reeve tenant errors cho-ray --reason 'the rollout failed'
   reeve tenant errors cho-ray --member eu-1 --reason 'the move failed'
 
-The errors are read from PostgreSQL's log on the hosts, which keeps them for a day by default. They may quote rows, so
-this needs the same right as a read-only login, and is written to the audit log.";
+The errors are read from PostgreSQL's log on the hosts, which is kept for a day by default. Errors may quote rows, so
+this command needs the same permission as a read-only login, and is recorded in the audit log.";
 
 /// Show the full errors of a tenant's migrations, backups, restores and streams
 #[derive(Debug, Args)]
@@ -22,10 +23,12 @@ this needs the same right as a read-only login, and is written to the audit log.
 pub struct Errors {
     /// The tenant's id or slug
     tenant: String,
-    /// Why they are needed, for the audit log and for approvers
+    /// Why you need to see the errors, for the audit log and for approvers
     #[arg(long, value_name = "TEXT")]
     reason: String,
-    /// One member of any group; all members of the tenant's group by default
+    /// Read only this member's log; the member may be in any group
+    ///
+    /// By default, the logs of all members of the tenant's group are read.
     #[arg(long, value_name = "MEMBER")]
     member: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `reeve tenant export`: writes a dump of a tenant's database that plain `pg_restore` reads.
+//! `reeve tenant export`: dumps a tenant's database in a format that plain `pg_restore` can read.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use crate::output::{Page, Show, bytes};
 use crate::session::Session;
 use crate::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 
-/// Write a dump of a tenant's database that pg_restore reads
+/// Dump a tenant's database in a format that pg_restore can read
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant export cho-ray cho-ray.dump\n  reeve tenant export cho-ray - | pg_restore --no-owner --dbname scratch\n  reeve tenant export cho-ray test.dump --mask mask.toml\n\nThe dump is in pg_dump's custom format, and is NOT encrypted. It comes directly from the tenant's database host. Only admins may export, and the audit log records it."
+    after_help = "Examples:\n  reeve tenant export cho-ray cho-ray.dump\n  reeve tenant export cho-ray - | pg_restore --no-owner --dbname scratch\n  reeve tenant export cho-ray test.dump --mask mask.toml\n\nThe dump is in pg_dump's custom format, and is NOT encrypted. It comes directly from the tenant's database host. Only admins may export, and the audit log records each export."
 )]
 pub struct Export {
     /// The tenant's id or slug
@@ -102,7 +102,8 @@ async fn start(
     Ok(response.map_err(mask::refused(not_exported))?.into_inner().operation)
 }
 
-/// Prints the agent's warnings: what a plain `pg_restore` leaves out, and the constraints that masking could not check.
+/// Prints the agent's warnings about anything that a plain `pg_restore` will not restore. For a masked export, also
+/// prints the constraints that masking could not check.
 async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
     let ended = crate::wait::quietly(session, operation).await?;
     let proof = ended.steps.iter().flat_map(|step| &step.proof).map(String::as_str);
@@ -119,7 +120,7 @@ async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) ->
     Ok(())
 }
 
-/// A private file next to `path`, which is removed unless it is persisted.
+/// Creates a private temporary file next to `path`. The temporary file is removed unless the caller persists it.
 pub(crate) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
     if path.symlink_metadata().is_ok() {
         let failure = Failure::new(Exit::Conflict, format!("{} exists", path.display()), "");

@@ -19,7 +19,7 @@ const HELP: &str = "Examples:
   reeve tenant ls --health bad,warning
   reeve tenant ls --sort load --limit 10
 
---health and the orders by load, connections, lock waits and size also show each tenant's health and load.";
+With --health, or when sorted by load, connections, lock waits or size, the list also shows health and load.";
 
 /// List the tenants that you may see
 #[derive(Debug, Args)]
@@ -31,19 +31,23 @@ pub struct Ls {
     /// Only tenants of this group
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Only those in this state
+    /// Only tenants in this state
     #[arg(long, value_enum)]
     state: Option<State>,
-    /// Only those with one of these grades of health; `unknown` means that something was not checked
+    /// Only tenants with one of these health grades
+    ///
+    /// `unknown` means that something about the tenant was not checked.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "GRADES")]
     health: Vec<Health>,
-    /// Only those whose id, slug, display name, domains or labels contain each of these words
+    /// Only tenants that match all of these words
+    ///
+    /// The search covers the id, slug, display name, domains and labels.
     #[arg(long, value_name = "WORDS")]
     search: Option<String>,
     /// What to sort by; `load` is the time spent in statements
     #[arg(long, value_enum)]
     sort: Option<Sort>,
-    /// List at most this many
+    /// List at most this many tenants
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     limit: Option<u32>,
 }
@@ -166,7 +170,7 @@ pub async fn fetch(
         api.tenants().list_tenants(session.ask(request)).await
     })
     .await?;
-    // An older registry ignores `with_overviews`, and sends none.
+    // An older registry ignores `with_overviews`, and sends no overviews.
     if request.with_overviews && all.overviews.len() != all.tenants.len() {
         return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
     }

@@ -1,4 +1,4 @@
-//! `reeve tenant migrate`, `pin` and `unpin`: change a tenant's schema version, or keep it.
+//! `reeve tenant migrate`, `pin` and `unpin`: change a tenant's schema version, or hold the tenant at one version.
 
 use clap::Args;
 use reeve_client::v1::{self, HalfAppliedAction};
@@ -18,12 +18,15 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Migrate a tenant to another schema version while it stays in use
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n\nAn earlier version runs the down scripts. They are listed with what they drop, and on a terminal you are asked first. To migrate every tenant of a channel, use `reeve rollout start`."
+    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n\nMigrating to an earlier version runs down scripts. The command first lists those scripts and the objects that they drop, and on a terminal it asks you to confirm. To migrate every tenant of a channel, use `reeve rollout start`."
 )]
 pub struct Migrate {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// A version's name such as V3, or its number; by default the one it is pinned at, or the channel's current one
+    /// The target version: a name such as V3, or a number
+    ///
+    /// The default is the tenant's pinned version. If the tenant is not pinned, the default is the channel's current
+    /// version.
     #[arg(id = "target", long = "to", value_name = "VERSION")]
     version: Option<String>,
     /// Resume a half-applied file at the statement that failed
@@ -35,7 +38,7 @@ pub struct Migrate {
     /// Forget a half-applied file, after you undid it by hand
     #[arg(long, group = "repair")]
     mark_undone: bool,
-    /// Do not ask on a terminal before going back
+    /// Do not ask for confirmation before migrating to an earlier version
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -54,9 +57,9 @@ pub struct Migrate {
     after_help = "Examples:\n  reeve tenant pin cho-ray\n  reeve tenant pin cho-ray V4\n\nPinning migrates nothing; `reeve tenant migrate` takes a tenant to the version that it is pinned at."
 )]
 pub struct Pin {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// A version's name such as V3, or its number; by default the one it has
+    /// A version's name such as V3, or its number; by default the tenant's version
     #[arg(id = "target", value_name = "VERSION")]
     version: Option<String>,
     #[command(flatten)]
@@ -67,7 +70,7 @@ pub struct Pin {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve tenant unpin cho-ray")]
 pub struct Unpin {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
     #[command(flatten)]
     trial: DryRunArgs,
@@ -184,7 +187,7 @@ struct PlannedFile {
     /// "up" or "down".
     direction: &'static str,
     path: String,
-    /// What a down script drops.
+    /// The objects that the file drops, if it is a down script.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     drops: Vec<String>,
 }

@@ -73,7 +73,7 @@ enum Verb {
     Unhold(delete::hold::Hold),
     Export(export::Export),
     Import(import::Import),
-    /// List the tenants that are copies of others, whether they are masked, and when they expire
+    /// List the copies of tenants, with their masking and expiry
     #[command(after_help = "Examples:\n  reeve tenant copies")]
     Copies,
     Expire(copies::Expire),
@@ -180,8 +180,8 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// The tenant's running move. It is fetched separately, because a move can run for days and need not be the newest
-/// operation.
+/// The tenant's running move. It is fetched separately, because a move can run for days, and the tenant may have newer
+/// operations by then.
 async fn running_move(tenant: &v1::Tenant, session: &Session) -> Option<v1::Operation> {
     if tenant.current_operation.is_empty() {
         return None;

@@ -14,10 +14,10 @@ pub struct Activity {
     pub statements: Vec<Statement>,
     /// The largest tables, as measured on the primary.
     pub tables: Vec<Table>,
-    /// Only if the group logs slow statements.
+    /// Set only if the group logs slow statements.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_log: Option<SlowLog>,
-    /// What is missing, and why.
+    /// The parts of the report that could not be collected, each with the reason.
     pub not_checked: Vec<String>,
 }
 

@@ -22,7 +22,7 @@ pub(super) enum Column {
     Label(String),
     /// `setting.NAME`
     Setting(String),
-    /// Its heading starts with `#`.
+    /// A column that is skipped, because its heading starts with `#`.
     Ignored,
 }
 
@@ -54,8 +54,8 @@ impl Column {
             return Ok(Column::Ignored);
         }
         let (prefix, key) = heading.split_once('.').unwrap_or((heading, ""));
-        // Convert the key to lower case only if the prefix has capitals too. In `SETTING.BEDS` they are the heading's
-        // style, but in `setting.maxBeds` they are part of the name.
+        // Convert the key to lower case only if the prefix has capitals too. In `SETTING.BEDS` the capitals are just
+        // formatting, but in `setting.maxBeds` the capital is part of the name.
         let key = match prefix.contains(char::is_uppercase) {
             true => key.to_lowercase(),
             false => key.to_owned(),
@@ -92,14 +92,14 @@ impl Column {
 pub(super) enum Cell {
     /// Trimmed, and not empty.
     Text(String),
-    /// A YAML list. Its items are not split further, and an empty one means "none".
+    /// A YAML list. Its items are not split further, and an empty list means "no values".
     List(Vec<String>),
     /// A setting with the type that YAML gave it.
     Typed(Setting),
 }
 
 impl Cell {
-    /// None for an empty cell.
+    /// Returns `None` for an empty cell.
     pub fn text(text: &str) -> Option<Cell> {
         let text = trim(text);
         (!text.is_empty()).then(|| Cell::Text(text.to_owned()))

@@ -15,11 +15,11 @@ use crate::commands::tenant::create::label;
 use crate::commands::tenant::set::setting;
 
 const TENANTS_MAX: usize = 5_000;
-/// What a spreadsheet saves in place of a formula that failed.
+/// The error values that a spreadsheet saves when a formula fails.
 const FORMULA_ERRORS: [&str; 5] = ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#DIV/0!"];
 const QUOTE: &str = "double quotes around a value make it text";
 
-/// What the file says about one tenant. `None` stands for an empty cell or a missing column.
+/// One tenant's values from the file. A field is `None` if its cell is empty or its column is missing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Entry {
     pub slug: String,
@@ -39,7 +39,7 @@ pub(super) struct Entry {
     pub settings: BTreeMap<String, Setting>,
 }
 
-/// The file's valid entries. What is wrong with the others is added to `problems`.
+/// Returns the file's valid entries. The errors in invalid entries are added to `problems`.
 pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position, Entry)>, String> {
     let rows = match file.is_yaml {
         true => yaml::rows(&file.text, problems)?,
@@ -132,7 +132,8 @@ impl Entry {
                 self.claim_kinds.insert(*kind);
                 for text in items(cell, *kind == Kind::Domain) {
                     let claim = checked(&text, claim::parse(*kind, &text))?;
-                    // Require a dot. Otherwise "none", or the "cho" of "cho ray.example", would become a domain.
+                    // Require a dot. Otherwise a word such as "none" would be accepted as a domain, and the typo "cho
+                    // ray.example" would be read as two domains.
                     if *kind == Kind::Domain && !claim.key().contains('.') {
                         return Err(format!("{text:?} is not a domain: it has no dot"));
                     }
@@ -162,7 +163,8 @@ impl Entry {
     }
 }
 
-/// `1,900` or `900.0`: a number that a spreadsheet has formatted, and that would silently become text.
+/// Whether `text` is a number that a spreadsheet has formatted, such as `1,900` or `900.0`. Without this check, such a
+/// setting would silently be stored as text.
 fn is_formatted_number(text: &str) -> bool {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let parts = text.trim_start_matches('-').split_once(['.', ',']);

@@ -14,12 +14,12 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-const AGAIN: &str = "run the same command again; it does only what is left";
+const AGAIN: &str = "run the same command again; it does only the remaining work";
 /// How long one call waits for an operation.
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
 /// The timeout of one such call. It is longer than `POLL`, to leave time to switch nodes or to elect a leader.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempts at an update whose tenant keeps changing between the read and the write.
+/// How many times an update is tried if another client changes the tenant between the read and the write.
 const UPDATE_TRIES: usize = 3;
 
 pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure> {
@@ -105,7 +105,7 @@ async fn one(session: &Session, step: &Step) -> Result<(), Failure> {
     update(session, &tenant.id, |tenant| step.entry.edit(tenant)).await
 }
 
-/// Reads the tenant again and then edits it, so that changes made since the planning are not overwritten.
+/// Reads the tenant again and then edits it, so that changes made since the plan was built are not overwritten.
 async fn update(session: &Session, tenant: &str, edit: impl Fn(&v1::Tenant) -> Edit) -> Result<(), Failure> {
     let mut tries = 0;
     loop {

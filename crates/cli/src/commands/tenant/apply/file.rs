@@ -8,7 +8,7 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 const BYTES_MAX: u64 = 16 << 20;
 
 pub(super) struct File {
-    /// With `\n` as the only line ending.
+    /// The file's content, with all line endings converted to `\n`.
     pub text: String,
     pub is_yaml: bool,
     /// The file was not Unicode, so Windows-1252 was assumed.

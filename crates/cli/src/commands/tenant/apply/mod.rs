@@ -3,7 +3,7 @@
 //! ```text
 //! file ─► spreadsheet or yaml ─► entries ─► plan (checked against the registry) ─► execute ─► report
 //! ```
-//! Each run compares the file with the registry, so a second run does only what is left.
+//! Each run compares the file with the registry, so a second run does only the remaining work.
 
 mod column;
 mod entry;
@@ -37,20 +37,20 @@ A CSV file has a header row; a YAML file is a list with the same names as keys:
 Columns that are kept up to date: name, domains, headers, subjects, label.NAME, setting.NAME.
 Columns for new tenants: region, allowed_regions, channel, schema_version, class, allowlist, connections, locale.
 
-An empty cell or a missing column changes nothing; a new tenant gets the default. A filled domains, headers or \
-subjects cell is the whole list: others of that kind are removed. Tenants that are not in the file are left alone.
+An empty cell or a missing column changes nothing; a new tenant gets the default. A cell with domains, headers or \
+subjects replaces the tenant's current list of them. Tenants that are not in the file are left alone.
 Nothing starts unless the whole file is valid. Run the command again to finish after a failure or Ctrl-C.";
 
-/// Create or update the tenants that a CSV or YAML file lists; never deletes one
+/// Create or update the tenants in a CSV or YAML file; never deletes a tenant
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct Apply {
     /// A CSV or YAML file; - reads standard input
     file: PathBuf,
-    /// Home region of new tenants whose row names none
+    /// Home region for a new tenant if its row has no region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Schema channel of new tenants whose row names none
+    /// Schema channel for a new tenant if its row has no channel
     #[arg(long, default_value = super::create::DEFAULT_CHANNEL, value_name = "NAME")]
     channel: String,
     #[command(flatten)]

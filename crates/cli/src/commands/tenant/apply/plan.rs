@@ -1,4 +1,4 @@
-//! Compares a tenant list with the registry, and validates every change with the registry before any is made.
+//! Compares a tenant list with the registry. The registry validates all changes before the first change is made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +18,15 @@ use crate::failure::{Exit, Failure};
 use crate::output::plain;
 use crate::session::Session;
 
-/// The most rows that are checked or applied concurrently. It equals a server's default limit on operations.
+/// At most this many rows are checked or applied concurrently. This equals a server's default limit on operations.
 pub(super) const AT_ONCE: usize = 8;
 
-/// What is to be done for one row.
+/// The planned work for one row.
 pub(super) struct Step {
     pub position: Position,
     pub entry: Entry,
     pub action: Action,
-    /// The changes in words.
+    /// Descriptions of the changes, for the report.
     pub details: Vec<String>,
     /// Claims that this tenant gives up and another row takes.
     pub hands_over: BTreeSet<Claim>,
@@ -34,7 +34,7 @@ pub(super) struct Step {
 
 pub(super) enum Action {
     Create(Box<v1::CreateTenantRequest>),
-    /// Wait for the operation that an earlier run started, then update.
+    /// Wait for the operation that an earlier run started, then update the tenant.
     Finish(Box<v1::Tenant>),
     Update(Box<v1::Tenant>),
     Unchanged,
@@ -104,8 +104,8 @@ async fn step(
     existing: Option<&v1::Tenant>,
     moving: &BTreeSet<Claim>,
 ) -> Result<Step, Failure> {
-    // Validate without the claims that move between tenants. Their current holders still have them, so the registry
-    // would refuse them.
+    // Leave out the claims that move between tenants. During validation they still belong to their old tenants, so
+    // the registry would refuse them.
     let mut trial = entry.clone();
     trial.claims.retain(|claim| !moving.contains(claim));
     let (action, details, hands_over) = match existing {
@@ -209,7 +209,7 @@ fn creation_details(request: &v1::CreateTenantRequest, entry: &Entry) -> Vec<Str
     given.chain(entry.edit(&v1::Tenant::default()).changes()).collect()
 }
 
-/// Refuses a row that differs from its tenant in a column that only creation sets.
+/// Refuses a row that would change a column which `tenant apply` sets only for new tenants.
 async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tenant) -> Result<(), Failure> {
     if tenant.state() == State::Deleting {
         let why = format!("{} is being deleted; wait until it is gone, or remove the row", tenant.slug);
@@ -307,7 +307,7 @@ fn class_name(class: Class) -> String {
     plain(class.as_str_name(), "CLASS_")
 }
 
-/// Sorted, without duplicates.
+/// Joins the items with spaces, sorted and without duplicates.
 fn joined<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
     let items: BTreeSet<&str> = items.into_iter().map(String::as_str).collect();
     Vec::from_iter(items).join(" ")

@@ -1,9 +1,9 @@
-//! Collects what is wrong with a tenant list, so that one run reports all of it.
+//! Collects the problems in a tenant list, so that one run reports all of them.
 
 use super::column::Position;
 use crate::failure::Failure;
 
-/// The most messages that are printed.
+/// At most this many messages are printed.
 const MESSAGES_MAX: usize = 50;
 const POSITIONS_MAX: usize = 5;
 

@@ -1,4 +1,4 @@
-//! The result of `reeve tenant apply`: what happened to each tenant, or what would.
+//! The result of `reeve tenant apply`: the outcome for each tenant, or the planned action in a dry run.
 
 use serde::Serialize;
 
@@ -12,7 +12,7 @@ pub(super) struct Report {
     updated: usize,
     unchanged: usize,
     pub failed: usize,
-    /// Not finished when the run was interrupted.
+    /// The number of tenants that were not finished when the run was interrupted.
     pending: usize,
     tenants: Vec<Line>,
 }
@@ -56,7 +56,7 @@ impl Report {
         Report { pending, unchanged: tenants.len() - pending, tenants, ..Report::default() }
     }
 
-    /// Counts what would be done.
+    /// The report of a dry run, which counts the planned actions.
     pub fn planned(steps: &[Step]) -> Report {
         let mut report = Report::started(steps);
         report.dry_run = true;

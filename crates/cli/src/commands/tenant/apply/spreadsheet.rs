@@ -4,7 +4,7 @@ use super::column::{Cell, Column, Position, Row, trim};
 use super::problems::Problems;
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
-/// The header is looked for in this many non-empty rows.
+/// How many non-empty rows at the start of the file are searched for the header.
 const HEADER_ROWS_MAX: usize = 20;
 /// A sentinel that is appended as the last row. The `csv` crate lets an unclosed quote swallow the rest of the file,
 /// so a missing sentinel reveals such a quote.
@@ -43,7 +43,7 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     Ok(rows.filter(|row| !row.cells.is_empty()).collect())
 }
 
-/// Takes off a first line such as `sep=;`. Excel hides that line, so it is not counted as a row.
+/// Strips a first line such as `sep=;`. Excel hides that line, so it is not counted as a row.
 fn declared_delimiter(text: &str) -> (Option<u8>, &str) {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     match first.trim_start_matches('"').to_lowercase().as_bytes() {
@@ -60,7 +60,8 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
         .delimiter(delimiter)
         .from_reader(text.as_bytes());
     let mut number = 0;
-    // Reading from memory with flexible lengths cannot fail; if it did, END would be missing.
+    // The reader cannot fail, because the input is in memory and rows may differ in length. If it did fail, `rows`
+    // would notice that `END` is missing.
     let records = reader.into_byte_records().map_while(Result::ok).map(move |record| {
         // Blank lines count toward the row number. The `csv` crate skips them, but reports a record's position as the
         // start of the blank lines before it.
@@ -84,7 +85,7 @@ fn is_comment(record: &Record) -> bool {
     matches!(&record.cells[..], [first, others @ ..] if first.starts_with('#') && others.iter().all(String::is_empty))
 }
 
-/// None for a column without a heading.
+/// Parses the header row. A column without a heading is `None`.
 fn columns(header: &Record, problems: &mut Problems) -> Vec<Option<Column>> {
     let mut columns = Vec::new();
     for heading in &header.cells {

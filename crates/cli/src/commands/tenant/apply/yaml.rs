@@ -61,7 +61,8 @@ impl<'de> Visitor<'de> for Document {
             } else if key.starts_with("x-") {
                 map.next_value::<IgnoredAny>()?;
             } else {
-                let why = format!("unknown key {key:?}; the top level is a list, or has the key `tenants`");
+                let why =
+                    format!("unknown key {key:?}; the top level must be a list, or have the key `tenants`");
                 return Err(A::Error::custom(why));
             }
         }

@@ -13,10 +13,10 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 const NOT_ERASED: &str = "the tenant was not erased";
 
-/// Destroy what is left of a deleted tenant: its kept databases, backups and key
+/// Destroy a deleted tenant's remaining databases, its backups and its key
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nIt cannot be undone, and is refused under a legal hold. The receipt says what is gone, what remains until when, and what was not checked."
+    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nAn erasure cannot be undone, and is refused under a legal hold. The receipt lists each item as gone, as remaining until a given date, or as not checked."
 )]
 pub struct Erase {
     /// The deleted tenant's id or slug
@@ -24,7 +24,9 @@ pub struct Erase {
     /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
-    /// First delete and erase its unmasked copies and their copies, except those that have gone live
+    /// First delete and erase the tenant's unmasked copies
+    ///
+    /// This includes copies of copies. A copy that has gone live is kept.
     #[arg(long, conflicts_with = "no_wait")]
     with_copies: bool,
     #[command(flatten)]
@@ -33,7 +35,7 @@ pub struct Erase {
     wait: WaitArgs,
 }
 
-/// Print the receipt of an erased tenant, as of now
+/// Print an up-to-date receipt for an erased tenant
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant erasure cho-ray\n  reeve tenant erasure cho-ray -o json > receipt.json"
@@ -68,7 +70,7 @@ struct TenantCopy {
 struct Entry {
     subject: String,
     state: &'static str,
-    /// When it was removed, or until when it is expected to remain.
+    /// When the item was removed. If the item still exists, the time until which it is expected to remain.
     time: String,
     detail: String,
 }
@@ -105,7 +107,7 @@ impl From<v1::Erasure> for Receipt {
 }
 
 impl Receipt {
-    /// What must be typed to confirm.
+    /// The name that the user must type to confirm the erasure.
     fn name(&self) -> &str {
         if self.slug.is_empty() { &self.tenant_id } else { &self.slug }
     }
@@ -180,7 +182,7 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
     let ended = wait::until_ended(session, &id).await?;
     print(session, ended.tenant_id.clone()).await?;
     wait::verdict(&ended, ExpectedOutcome::Done).map_err(|failure| {
-        failure.fix("what was erased stays erased; remove the cause, and run `reeve tenant erase` again")
+        failure.fix("the data that was already erased stays erased; remove the cause, and run `reeve tenant erase` again")
     })
 }
 
@@ -191,7 +193,7 @@ async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
     }
     match request_erasure(session, copy, None).await {
         // The copy is not deleted yet, so its erasure is refused with `WrongState`. The registry evaluates policies
-        // first, so that error shows that the policies allow the erasure.
+        // before it checks the state, so this error means that the policies allow the erasure.
         Err(failure) if !copy.deleted && failure.reason == Some(ErrorReason::WrongState) => Ok(()),
         tried => tried.map(drop),
     }
@@ -199,8 +201,8 @@ async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
 
 /// Deletes and erases the copies, with separate calls, so that policies and the audit log apply to each copy.
 ///
-/// The caller erases the original tenant afterwards. An approval can be used only once, so in the other order, a run
-/// that stops to wait for a copy's approval would already have spent the tenant's.
+/// The caller erases the original tenant afterwards, because an approval can be used only once. If the tenant came
+/// first, a run could use up the tenant's approval and then stop to wait for a copy's approval.
 async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
     let mut waiting: Option<Failure> = None;
     for copy in copies {
@@ -229,8 +231,8 @@ async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
             copy.slug
         ));
     }
-    // A dry run returns the name to confirm with. That is the slug, or the id if the deleted copy has no backups,
-    // because the registry has then forgotten the slug.
+    // Use a dry run to get the name that confirms the erasure. The name is normally the slug. If the deleted copy has
+    // no backups, the registry no longer stores the slug, and the name is the id.
     let tried = request_erasure(session, copy, None).await?;
     let receipt = Receipt::from(tried.erasure.unwrap_or_default());
     finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await
@@ -245,7 +247,8 @@ async fn delete_copy(
         request_id: reeve_client::request_id(),
         tenant: copy.tenant_id.clone(),
         confirm: copy.slug.clone(),
-        // Skip only the drill. The erasure may still be rejected, and an undelete then needs the final backup.
+        // Take the final backup, but skip its test restore. The erasure may still be rejected, and an undelete then
+        // needs the final backup.
         skip_drill: true,
         validate_only,
         ..Default::default()

@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, Args)]
 pub struct Hold {
-    /// The tenant's id or slug; it may have been deleted
+    /// The id or slug of an existing or deleted tenant
     tenant: String,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]

@@ -19,7 +19,7 @@ use crate::wait::{ExpectedOutcome, WaitArgs};
 /// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost.\n\nIf its group is lost, that is fenced with no agent reporting, --no-backup gives the tenant up: its names are free at once, and its database stays on the lost hosts."
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` can bring the tenant back for as long as its backups are kept. If none of the tenant's regions has a backup store, its data is permanently lost.\n\nA group is lost if it is fenced and none of its agents reports. If the tenant's group is lost, --no-backup abandons the tenant: its names can be reused at once, and its database stays on the lost hosts."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -27,10 +27,12 @@ pub struct Delete {
     /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
-    /// Take no final backup: what was written since its last backup is lost
+    /// Take no final backup; all writes since the tenant's last backup are lost
     #[arg(long)]
     no_backup: bool,
-    /// Take the final backup, but do not restore it to a scratch database first: an undelete may then fail
+    /// Take the final backup, but do not test it with a restore
+    ///
+    /// Normally the backup is first restored to a scratch database. Without that test, a later undelete may fail.
     #[arg(long, conflicts_with = "no_backup")]
     no_drill: bool,
     #[command(flatten)]
@@ -51,7 +53,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let is_lost = crate::commands::group::evacuation::recover::is_lost(session, group).await;
     let give_up = is_lost && args.no_backup;
     if is_lost && !give_up {
-        session.say(&format!("group {group} is fenced and does not report, so the deletion will wait for it; if it is lost, add --no-backup"));
+        session.say(&format!("group {group} is fenced and does not report, so the deletion will wait for it; if the group is lost, add --no-backup"));
     }
     let (warning, how) = match store {
         _ if give_up => (
@@ -68,7 +70,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         ),
         Some(store) if takes_backup => (
             format!(
-                "this deletes {slug} ({id}) after a final backup to store {store}, which `reeve tenant undelete` restores"
+                "this deletes {slug} ({id}) after a final backup to store {store}; `reeve tenant undelete` can restore that backup"
             ),
             "after a final backup",
         ),
@@ -108,18 +110,18 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let ended = args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
     ended.await.map_err(|failure| match failure.exit {
         Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
-            "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only \
+            "the tenant is unchanged; remove the cause and try again, or delete the tenant with --no-drill if only \
              the drill failed, or with --no-backup",
         ),
         Exit::RolledBack if takes_backup => {
-            failure.fix("the tenant is unchanged; correct that and try again, or delete it with --no-backup")
+            failure.fix("the tenant is unchanged; remove the cause and retry, or delete it with --no-backup")
         }
         _ => failure,
     })
 }
 
-/// A warning about the tenant's former databases, which restores have replaced. Those on the tenant's group are dropped
-/// with the tenant. Those on other groups stay until they expire.
+/// A warning about the tenant's former databases, which were kept after a restore replaced them. A former database on
+/// the tenant's current group is dropped with the tenant. A former database on another group stays until it expires.
 fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String {
     let group = tenant.placement.as_ref().map(|placement| &placement.group);
     let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);

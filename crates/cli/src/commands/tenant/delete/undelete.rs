@@ -12,10 +12,10 @@ use crate::wait::WaitArgs;
 /// Bring a deleted tenant back from its final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant undelete cho-ray\n\nIt gets its slug, domains and settings back, with a new id and new passwords. `reeve backup ls` lists the deleted tenants that still have backups."
+    after_help = "Examples:\n  reeve tenant undelete cho-ray\n\nThe tenant gets its slug, domains and settings back, but has a new id and new passwords. `reeve backup ls` lists the deleted tenants that still have backups."
 )]
 pub struct Undelete {
-    /// Its slug, or its former id
+    /// The deleted tenant's slug or id
     tenant: String,
     #[command(flatten)]
     differences: DifferencesArgs,
@@ -41,7 +41,7 @@ pub async fn run(args: Undelete, session: &Session) -> Result<(), Failure> {
             "if `reeve backup ls {tenant}` shows times that can be restored, run `reeve restore {tenant} --time latest --as NEW_TENANT`"
         )),
         Some(v1::ErrorReason::ClaimTaken) => failure.fix(
-            "free that claim, or run `reeve restore ID --backup latest --as NEW_TENANT` with its former id from `reeve backup ls`",
+            "free that claim, or run `reeve restore ID --backup latest --as NEW_TENANT` with the tenant's former id from `reeve backup ls`",
         ),
         _ => failure,
     })?;

@@ -1,6 +1,6 @@
 //! `reeve tenant import`: creates a tenant from a dump, or from a live PostgreSQL database.
 //!
-//! `pg_dump` runs on this machine, so a database host never connects to an address that a user names.
+//! `pg_dump` runs on this machine, so Reeve's database hosts never connect to an address that a user supplies.
 
 mod follow;
 
@@ -23,7 +23,7 @@ use crate::session::Session;
 use crate::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::wait::{self, ExpectedOutcome};
 
-/// The most frames that are buffered for sending.
+/// At most this many frames are buffered for sending.
 const FRAMES_AHEAD: usize = 4;
 /// How long to wait for the rollback of a refused import, so that its slug is free for the next attempt.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,21 +35,25 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
     mut_arg("slug", unless_cleaning_up),
     mut_arg("region", unless_cleaning_up),
     mut_arg("schema_version", |arg| arg.help(
-        "The version of the channel that the database is at, by number or name; by default read from its migration history"
+        "The source's schema version, as a number or name. By default it is read from the source's migration history"
     )),
     mut_arg("locale", |arg| arg.help(
-        "ICU locale by which its database sorts text, such as vi-VN, or C for code points; by default the dump's"
+        "ICU locale for sorting text, such as vi-VN, or C to sort by code point. The default is the dump's locale"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads all of it, loads it without its rows into a scratch database, and says what would not be kept. A live database is read with this machine's pg_dump. Without --follow it is not changed, and what is written to it afterwards is not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. It must keep running until then; if it is stopped, the import is undone."
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and later writes to it are not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone."
 )]
 pub struct Import {
-    /// A dump in any of pg_dump's formats, also gzipped; - for standard input; or a postgresql:// URL
+    /// A dump file, - for standard input, or a postgresql:// URL
+    ///
+    /// The dump may be in any of pg_dump's formats, and may be gzipped.
     #[arg(long, value_name = "FILE|URL")]
     from: String,
     /// The encoding of the text in a SQL_ASCII database, such as WIN1252; UTF-8 by default
     #[arg(long, value_parser = Encoding::parse)]
     encoding: Option<Encoding>,
-    /// A PostgreSQL setting of its database, such as timezone=Europe/Berlin, in place of the dump's; NAME= leaves one out
+    /// A PostgreSQL setting for the new database, such as timezone=Europe/Berlin
+    ///
+    /// It overrides the value in the dump. To leave out a setting that the dump has, pass NAME= without a value.
     #[arg(long, value_parser = create::label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
     #[command(flatten)]
@@ -60,7 +64,7 @@ pub struct Import {
     create: Create,
 }
 
-/// `--clean-up` needs only the source.
+/// Makes a required argument optional with `--clean-up`, which needs only `--from`.
 fn unless_cleaning_up(arg: clap::Arg) -> clap::Arg {
     arg.required(false).required_unless_present("clean_up").default_value_if("clean_up", "true", "")
 }
@@ -176,7 +180,7 @@ fn history_table(channel: &v1::SchemaChannel) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-/// Loads the definitions and the history into a scratch database, if a server has room for one.
+/// Loads the definitions and the history into a scratch database, if a server has capacity for it.
 async fn try_without_rows(
     args: &Create,
     import: v1::Import,
@@ -255,13 +259,14 @@ async fn send(
     converted.await.map_err(Stopped::Here)?;
     agent.write_u32(0).await.map_err(Stopped::Agent)?;
     agent.flush().await.map_err(Stopped::Agent)?;
-    // The agent closes the connection once it has read everything. The operation reports whether it succeeded.
+    // The agent closes the connection once it has read everything. Whether the load succeeded is reported by the
+    // operation, not on this connection.
     let _ = agent.read_u8().await;
     Ok(())
 }
 
-/// Starts `work` at once on a plain thread, because a Tokio blocking task that waits for input would keep the program
-/// from exiting.
+/// Starts `work` at once on a plain thread. A Tokio blocking task is not used, because it would keep the program from
+/// exiting while `work` waits for input.
 fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> impl Future<Output = Result<T, Failure>> {

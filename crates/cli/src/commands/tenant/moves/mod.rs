@@ -22,15 +22,17 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 pub(crate) const WRITES: &str = "writes";
 
-/// Move a tenant to another group while it works; it pauses only to switch
+/// Move a live tenant to another group, pausing it only for the final switch
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu --max-pause 5s\n  reeve tenant move cho-ray --to vn-2 --switch manual\n\nThe tenant is copied through a backup, so a backup store is needed. The copy catches up, every row is compared, and clients switch automatically. Where an online move is not possible, the dry run says why, and the tenant's writes are refused for the whole copy; --max-pause makes the move fail instead. With --switch manual the command returns when the copy is ready for `reeve tenant switch`. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu --max-pause 5s\n  reeve tenant move cho-ray --to vn-2 --switch manual\n\nThe tenant is copied through a backup, so a backup store is needed. The copy catches up, every row is compared, and clients switch automatically. If an online move is not possible, the dry run reports why. The move then refuses the tenant's writes for as long as the copy takes; with --max-pause, the move fails instead. With --switch manual the command returns when the copy is ready for `reeve tenant switch`. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
 )]
 pub struct Move {
     /// The tenant's id or slug
     tenant: String,
-    /// A group, or a region to use its group with the fewest tenants
+    /// The target group or region
+    ///
+    /// For a region, the tenant goes to the group with the fewest tenants.
     #[arg(long, value_name = "GROUP|REGION")]
     to: String,
     #[command(flatten)]
@@ -136,7 +138,7 @@ async fn send(
     Ok(response.map_err(refused(format!("{slug} was not moved")))?.into_inner())
 }
 
-/// What a tenant's services cannot do during an offline move from this group.
+/// The kinds of access that are refused during an offline move from this group: "writes", or "reads and writes".
 pub(crate) async fn refused_while_offline(source: &str, session: &Session) -> Result<&'static str, Failure> {
     let is_external = group::get(source, session).await?.is_some_and(|group| group.external.is_some());
     Ok(if is_external { "reads and writes" } else { WRITES })

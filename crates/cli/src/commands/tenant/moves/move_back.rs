@@ -15,10 +15,10 @@ use crate::output::{Page, Show, time, to_the_second};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
-/// Return a tenant to the group that it was moved from, with the data that it had then
+/// Return a tenant to its former group, with its data as of the move
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move-back cho-ray --compare\n  reeve tenant move-back cho-ray --confirm cho-ray\n\nEverything written since the move is lost; without --confirm the tables that changed are listed first. This works also from a newer PostgreSQL, for as long as the source is kept, 7 days by default. Between groups of one version, `reeve tenant move` loses nothing."
+    after_help = "Examples:\n  reeve tenant move-back cho-ray --compare\n  reeve tenant move-back cho-ray --confirm cho-ray\n\nEverything written since the move is lost; without --confirm, the command first lists the tables that changed. Moving back is possible for as long as the former database is kept, 7 days by default. It works even if the tenant is now on a newer PostgreSQL version. If both groups run the same version, use `reeve tenant move` instead, which loses nothing."
 )]
 pub struct MoveBack {
     /// The tenant's id or slug
@@ -43,7 +43,8 @@ struct Loss {
     to: String,
     /// Commits after this time are lost.
     data_time: String,
-    /// The differences from the data at `data_time`, what was not checked, and a count.
+    /// The lines of the comparison with the data at `data_time`: the differences, the parts that were not checked, and
+    /// a summary count.
     comparison: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Finds out for a dry run whether moves would be online, and how long their pauses would be.
+//! Plans moves for a dry run: whether each move would be online, and how long it would pause the tenant.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,9 +14,9 @@ use crate::output::moving::{Plan, short_time};
 use crate::session::Session;
 use crate::wait;
 
-/// How long the source's agent has for one inspection, without `--timeout`.
+/// How long to wait for the source group's agent to inspect one tenant, unless `--timeout` is given.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Inspection errors that would also fail the move itself.
+/// If an inspection fails for one of these reasons, the move itself would fail too.
 const FAILS_THE_MOVE: [&str; 3] = ["LOAD_FAILED", "RESTORE_LOST", "TENANT_LOST"];
 const CONCURRENT_INSPECTIONS: usize = 4;
 
@@ -168,7 +168,7 @@ impl<'a> Planner<'a> {
         self.session.flags().timeout.unwrap_or(INSPECTION_TIMEOUT)
     }
 
-    /// Cancels an inspection, and ignores errors: an inspection changes nothing.
+    /// Cancels an inspection. Errors are ignored, because an inspection that keeps running changes nothing.
     async fn cancel(&self, operation: &str) {
         let request = v1::CancelOperationRequest {
             request_id: reeve_client::request_id(),

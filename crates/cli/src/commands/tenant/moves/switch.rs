@@ -1,4 +1,4 @@
-//! `reeve tenant switch`: lets an online move, or an import that follows its source, switch to its copy.
+//! `reeve tenant switch`: switches a tenant to the copy made by an online move or by `tenant import --follow`.
 
 use clap::Args;
 use reeve_client::v1;
@@ -11,7 +11,7 @@ use crate::wait::WaitArgs;
 /// Switch a tenant to the copy that its move or import keeps current
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant switch cho-ray\n  reeve tenant switch cho-ray --force\n\nThis is for a move or an import that waits because of --switch manual or a maintenance window. The switch begins as soon as the copy is current. An attempt that an open transaction delays is called off and repeated."
+    after_help = "Examples:\n  reeve tenant switch cho-ray\n  reeve tenant switch cho-ray --force\n\nThis is for a move or an import that waits because of --switch manual or a maintenance window. The switch begins as soon as the copy is current. If an open transaction delays the switch, the attempt is cancelled and repeated."
 )]
 pub struct Switch {
     /// The tenant's id or slug

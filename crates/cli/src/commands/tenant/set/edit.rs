@@ -1,4 +1,4 @@
-//! An edit of a tenant's name, claims, labels and settings, as `tenant set` and `tenant apply` make it.
+//! An edit of a tenant's name, claims, labels and settings. Both `tenant set` and `tenant apply` use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,8 @@ impl Edit {
     ) -> v1::UpdateTenantRequest {
         let mut request = v1::UpdateTenantRequest { request_id, validate_only, ..Default::default() };
         let tenant = request.tenant.insert(v1::Tenant { id: self.id, etag: self.etag, ..Default::default() });
-        // Leave the other fields empty, so that a repeated request is identical even if the tenant has changed since.
+        // Fill in only the selected fields. A repeated request then has the same content, even if the tenant's other
+        // fields have changed in the meantime.
         for (path, _) in fields.into_iter().filter(|(_, is_sent)| *is_sent) {
             match path {
                 "claims" => tenant.claims = self.wanted.claims.iter().map(convert::claim).collect(),

@@ -7,28 +7,30 @@ use crate::commands::tenant::create::Class;
 
 #[derive(Debug, Default, Args)]
 pub(super) struct LimitArgs {
-    /// Regions that may hold its data too
+    /// Additional regions that may hold the tenant's data
     #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
     allow_region: Vec<String>,
-    /// Regions that may no longer hold its data or backups
+    /// Regions that may no longer hold the tenant's data or backups
     #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
     disallow_region: Vec<String>,
-    /// Home region, which is then allowed too. This moves nothing
+    /// The tenant's home region
+    ///
+    /// The region is also added to the allowed regions. This does not move the tenant.
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Share a PostgreSQL instance with other tenants, or keep others off the one that it is on
+    /// Whether other tenants may share this tenant's PostgreSQL instance
     #[arg(long, value_enum)]
     class: Option<Class>,
-    /// Connection limit, 1 to 1000. Open sessions stay
+    /// Connection limit, 1 to 1000. Open sessions are not disconnected
     #[arg(long, value_name = "N")]
     connections: Option<u32>,
-    /// Size quota of its database, such as 20GB, or none. An alert is raised at 80 %
+    /// Database size quota, such as 20GB, or none. An alert is raised at 80 %
     #[arg(long, value_parser = size, value_name = "SIZE")]
     quota: Option<u64>,
-    /// What happens once the quota is reached; at first: warn
+    /// What happens once the quota is reached; a new quota starts with warn
     #[arg(long, value_enum, value_name = "ACTION")]
     on_quota: Option<OnQuota>,
-    /// Set a quota that the database has reached already
+    /// Set the quota even if the database has already reached that size
     #[arg(long)]
     force: bool,
 }
@@ -41,7 +43,7 @@ enum OnQuota {
     Block,
 }
 
-/// `none` is 0. Units are multiples of 1024, as in PostgreSQL.
+/// Parses a quota into bytes, and `none` into 0. Units are multiples of 1024, as in PostgreSQL.
 fn size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("none") {
@@ -51,7 +53,7 @@ fn size(text: &str) -> Result<u64, String> {
 }
 
 impl LimitArgs {
-    /// The paths of the update mask that the flags ask for.
+    /// The update mask's paths for the fields that these flags change.
     pub fn paths(&self) -> Vec<String> {
         let has_regions =
             !self.allow_region.is_empty() || !self.disallow_region.is_empty() || self.region.is_some();
@@ -65,7 +67,7 @@ impl LimitArgs {
         named.map(|(path, _)| path.to_owned()).collect()
     }
 
-    /// Adds the changes to a request. The error says why the flags do not fit the tenant.
+    /// Adds the changes to a request. Fails with the reason if the flags cannot be applied to this tenant.
     pub fn add_to(&self, request: &mut v1::UpdateTenantRequest, before: &v1::Tenant) -> Result<(), String> {
         let wanted = request.tenant.get_or_insert_default();
         for path in self.paths() {

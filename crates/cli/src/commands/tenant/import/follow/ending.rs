@@ -14,7 +14,8 @@ use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// How long to wait for a failed import to be undone. Until then its slug is taken, so an immediate retry would fail.
+/// How long to wait for a failed import to be undone. Until it is undone, the tenant's slug stays taken, so an
+/// immediate retry would fail.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Cleans up and prints the result. `ended` is the finished operation, or the error that stopped the import earlier.
@@ -79,10 +80,10 @@ fn still_closed(run: &Run<'_>, failure: &Failure, error: &Error) -> Failure {
 
 fn unknown(run: &Run<'_>) -> Failure {
     let (slug, id) = (run.slug(), run.operation_id().unwrap_or_default());
-    let what = format!("it is not known whether {slug} becomes active, so the source stays closed");
+    let what = format!("it is not known whether {slug} will become active, so the source stays closed");
     let why = format!("the copy is complete, and the registry shows {id} neither as done nor as undone");
     Failure::new(Exit::NeedsPerson, what, why).fix(format!(
-        "run `reeve op get {id}`. If it is done, {slug} has all the data; leave the source closed. Only if it is undone, {}",
+        "run `reeve op get {id}`. If the operation is done, {slug} has all the data; leave the source closed. Reopen the source only if the operation is undone. To do so, {}",
         how_to_reopen(run)
     ))
 }

@@ -1,4 +1,4 @@
-//! The message and the exit code for each way in which following a source fails.
+//! Converts each error of `tenant import --follow` into a message and an exit code.
 
 use reeve_database::online::slot;
 use reeve_import::follow::{FollowError, UrlError};
@@ -18,31 +18,31 @@ impl From<FollowError> for Failure {
         let unmet = |why: String| Failure::new(Exit::Conflict, "the source cannot be followed", why);
         match error {
             FollowError::Connect { why, has_password: false, .. } => Failure::error(message, why)
-                .fix("check the URL; if it needs a password, put that into PGPASSWORD or ~/.pgpass"),
+                .fix("check the URL; if the server needs a password, put it in PGPASSWORD or ~/.pgpass"),
             FollowError::Connect { why, .. }
             | FollowError::Statement(why)
             | FollowError::Undoing { reason: why, .. } => Failure::error(message, why),
             FollowError::Pooler => unmet(message).fix("give the host and port of PostgreSQL itself"),
             FollowError::Closed { reopening } => unmet(message).fix(format!(
-                "if `reeve tenant get` shows that import's tenant as active, the tenant has the current data, so leave the \
-                 source closed. Once `reeve op ls` shows that import as undone, run in another database: {reopening}"
+                "if `reeve tenant get` shows the earlier import's tenant as active, that tenant has the current data, so leave the \
+                 source closed. If `reeve op ls` shows the earlier import as undone, reopen the source. To do so, run in another database: {reopening}"
             )),
             FollowError::SourceTooOld { .. } => unmet(message).fix("import it without --follow"),
             FollowError::StillRunning { application_name } => {
-                let why = format!("that import still has sessions on the source, \
+                let why = format!("the other import still has sessions on the source, \
                      under the application name {application_name}");
                 Failure::new(Exit::Conflict, message, why)
-                    .fix("stop that command; if its machine has failed, its sessions end within three minutes")
+                    .fix("stop the other import; if its machine has failed, its sessions end within three minutes")
             }
             FollowError::Database(_) | FollowError::Stalled(_) => Failure::error(message, ""),
             FollowError::Locked { attempts } => {
                 let why = format!("a table was locked just as the copy began, {attempts} times in a row");
-                Failure::error(message, why).fix("pause the job that truncates or locks it")
+                Failure::error(message, why).fix("pause the job that truncates or locks the table")
             }
             FollowError::RetainedWal(retained) => {
                 let what = format!(
-                    "{}: the source kept {} of WAL for the import, which is more than --max-retained-wal; raise that if \
-                     its disk has the space, or import when the source takes fewer writes",
+                    "{}: the source kept {} of WAL for the import, which is more than --max-retained-wal; raise the limit if \
+                     the source's disk has enough space, or import when the source has fewer writes",
                     slot::GAP,
                     bytes(retained)
                 );

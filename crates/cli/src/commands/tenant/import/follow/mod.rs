@@ -2,7 +2,7 @@
 //! tenant, the source is closed to all sessions.
 //!
 //! `reeve_import::follow` does the work on the source. This module gives it access to the registry and the agent, and
-//! prints what it reports.
+//! prints its progress messages.
 
 mod calls;
 mod ending;
@@ -28,7 +28,9 @@ use crate::session::Session;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct FollowArgs {
-    /// Copy a live database while it takes writes, and close it at the switch. Needs PostgreSQL 13 or later
+    /// Copy a live database while it keeps accepting writes
+    ///
+    /// At the switch to the new tenant, the source database is closed to all sessions. Needs PostgreSQL 13 or later.
     #[arg(long, conflicts_with_all = ["no_wait", "encoding"])]
     follow: bool,
     #[command(flatten)]
@@ -36,7 +38,9 @@ pub(super) struct FollowArgs {
     /// With --follow: give up if the source keeps more WAL than this for the import
     #[arg(long, value_parser = crate::args::size::with_unit, default_value = "10GB", value_name = "SIZE", requires = "follow")]
     max_retained_wal: u64,
-    /// Only remove what a killed --follow has left in the database --from; it needs no SLUG
+    /// Only clean up after an import with --follow that was killed
+    ///
+    /// Removes the objects that the killed import left in the database given by --from. No SLUG is needed.
     #[arg(long)]
     clean_up: bool,
 }
@@ -104,7 +108,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
 
 /// Validates the new tenant with the registry, before the source is touched.
 async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
-    // Ignore an error, because the caller may not be allowed to read the cluster's version.
+    // If the cluster's version cannot be read, skip this check. The caller may lack the permission to read it.
     if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
         return Err(too_old(&import.create.slug));
     }
@@ -130,7 +134,7 @@ impl Show for Removed {
     fn page(&self) -> Page {
         Page::from(match self.publications.is_empty() {
             true => "nothing to remove".to_owned(),
-            false => "nothing of an import is left in the source".to_owned(),
+            false => "the source has no more leftovers from an import".to_owned(),
         })
     }
 }

@@ -29,12 +29,12 @@ pub(super) fn show<'a>(
             .fix("meet them, or import it without --follow"));
     };
 
-    session.say("On the source it will:");
+    session.say("On the source, the import will:");
     for name in leftovers {
         session.say(&format!(" - remove the publication {name} of an earlier import"));
     }
     session.say(&format!(
-        " - create a publication of {published} tables and {SLOTS} temporary replication slots, named {name}; it gives up if they hold \
+        " - create a publication of {published} tables and {SLOTS} temporary replication slots, named {name}; the import gives up if the slots retain \
          more than {} of WAL",
         bytes(max_retained_wal)
     ));

@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Exit, Failure};
 
-/// Handlers for SIGINT, SIGTERM and SIGHUP. These signals no longer end the process, even after this is dropped.
+/// Handlers for SIGINT, SIGTERM and SIGHUP. These signals no longer end the process, even after this value is dropped.
 pub(super) struct Signals(Vec<Signal>);
 
 impl Signals {
@@ -24,7 +24,8 @@ impl Signals {
     }
 }
 
-/// Whether SIGHUP is ignored, as under `nohup`. Installing a handler would undo that.
+/// Whether SIGHUP is ignored, as under `nohup`. In that case no handler is installed, so that a hangup still cannot
+/// interrupt the import.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

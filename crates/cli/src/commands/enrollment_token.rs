@@ -1,4 +1,4 @@
-//! `reeve enrollment-token`: creates, lists and revokes the join tokens that replicas share.
+//! `reeve enrollment-token`: creates, lists and revokes the join tokens that a service's replicas share.
 
 use std::path::{Path, PathBuf};
 
@@ -16,8 +16,8 @@ const CREATE_HELP: &str = "Examples:
   reeve enrollment-token create --name portal
   reeve enrollment-token create --name portal --oidc-issuer https://kubernetes.default.svc.cluster.local --oidc-subject system:serviceaccount:prod:portal --oidc-jwks-file jwks.json
 
-Give it to every replica as REEVE_JOIN_TOKEN. It works until it is revoked.
-With --oidc-issuer it is of no use alone: a replica also needs the JWT in REEVE_OIDC_TOKEN_FILE.";
+Give the token to every replica as REEVE_JOIN_TOKEN. The token works until it is revoked.
+With --oidc-issuer, the token alone is not enough: a replica also needs the JWT in REEVE_OIDC_TOKEN_FILE.";
 
 #[derive(Debug, Args)]
 pub struct EnrollmentTokenArgs {
@@ -41,19 +41,19 @@ struct Create {
     /// The name of the identity that the replicas share
     #[arg(long)]
     name: String,
-    /// What the replicas may do
+    /// The role of the replicas' identity
     #[arg(long, value_enum, default_value = "service")]
     role: Role,
     /// For a service: the tenants that it may access; all by default
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
-    /// Also require a JWT from this issuer, exactly as in its claim `iss`
+    /// Also require a JWT whose `iss` claim is exactly this URL
     #[arg(long, requires = "oidc_subject", value_name = "URL")]
     oidc_issuer: Option<String>,
-    /// An allowed claim `sub`; repeat it for several
+    /// An allowed value of the JWT's `sub` claim; repeat the option to allow several
     #[arg(long, requires = "oidc_issuer", value_name = "SUBJECT")]
     oidc_subject: Vec<String>,
-    /// The required claim `aud` [default: reeve]
+    /// The required value of the JWT's `aud` claim [default: reeve]
     #[arg(long, requires = "oidc_issuer", value_name = "AUDIENCE")]
     oidc_audience: Option<String>,
     /// The issuer's public keys, if the registry's nodes cannot fetch them
@@ -69,7 +69,7 @@ struct Create {
 /// Stop further enrollments with a token
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve enrollment-token revoke 3f9a1c2e77b0 --reason replaced\n\nReplicas that have enrolled keep their access. If the token has leaked, use `reeve principal revoke`, which ends that too."
+    after_help = "Examples:\n  reeve enrollment-token revoke 3f9a1c2e77b0 --reason replaced\n\nReplicas that have enrolled keep their access. If the token has leaked, use `reeve principal revoke`, which also removes their access."
 )]
 struct Revoke {
     /// The token's id, as `reeve enrollment-token ls` shows it
@@ -122,13 +122,13 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         return dry_run::tell(session, format!("a token for {principal} would be created"), result);
     }
-    session.say(&format!("token {id} enrolls {principal} until it is revoked; it is not shown again"));
+    session.say(&format!("token {id} enrolls {principal} until the token is revoked; it is not shown again"));
     session.print(&result)
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::ListEnrollmentTokensRequest {
-        // One page holds them all.
+        // Ask for the maximum number of tokens, so that one page holds them all.
         page_size: reeve_domain::access::identity::enrollment::TOKENS_MAX as u32,
         ..Default::default()
     });

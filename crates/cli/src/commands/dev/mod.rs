@@ -23,7 +23,7 @@ use crate::connect::login::sql_context;
 use crate::context_file::{self, Contexts};
 use crate::failure::Failure;
 
-/// The context that `reeve` uses from another terminal.
+/// The name of the CLI context through which `reeve`, run in another terminal, reaches this fleet.
 const CONTEXT: &str = "dev";
 /// The point-in-time recovery window, in days.
 pub(crate) const PITR_DAYS: u32 = 7;
@@ -34,15 +34,16 @@ pub struct Args {
     /// Number of registry nodes
     #[arg(long, default_value_t = 3, value_name = "N")]
     pub nodes: u64,
-    /// Regions; each gets an agent with a PostgreSQL. With --external or --postgres, the first has the external group,
-    /// and the default is `vn`
+    /// The regions, each of which gets an agent and a PostgreSQL server
+    ///
+    /// With --external or --postgres, the external server is in the first region, and the default is `vn`.
     #[arg(long, value_delimiter = ',', default_value = "vn,eu", value_name = "NAMES")]
     #[arg(
         default_value_if("external", "true", "vn"),
         default_value_if("postgres", ArgPredicate::IsPresent, "vn")
     )]
     pub regions: Vec<String>,
-    /// Members of each region's group: a primary and its standbys
+    /// Number of servers in each region's group, counting the primary and its standbys
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
     pub members: u8,
     /// Number of sample tenants to create; with --postgres, the default is 0
@@ -52,7 +53,9 @@ pub struct Args {
     /// Keep the fleet's data in this folder, and continue from it on the next start
     #[arg(long, value_name = "DIR")]
     pub persist: Option<PathBuf>,
-    /// Your migration folder, pushed as channel NAME (`app` without one); the sample tenants use the first
+    /// Push your migration folder as channel NAME, or as `app` if NAME is omitted
+    ///
+    /// If you repeat this option, the sample tenants use the first folder.
     #[arg(long, value_parser = schemas::parse, value_name = "[NAME=]DIR")]
     pub schema: Vec<SchemaArg>,
     /// How to read the first schema.
@@ -61,14 +64,20 @@ pub struct Args {
     /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
     #[arg(long, value_name = "DIR")]
     pub examples: Option<PathBuf>,
-    /// Start a PostgreSQL that the agent reaches only as a provider's customer would: over TLS, without a superuser
+    /// Start a PostgreSQL server that imitates a cloud provider's managed server
+    ///
+    /// The agent connects to it over TLS, and has no superuser account.
     #[arg(long, conflicts_with_all = ["postgres", "members"])]
     pub external: bool,
-    /// Keep the tenants in this running server, such as postgres://USER@localhost:5432. The password may also come from
-    /// PGPASSWORD, ~/.pgpass or a prompt. A server on another machine needs ?sslrootcert=FILE or ?sslrootcert=system
+    /// Keep the tenants in this running server, such as postgres://USER@localhost:5432
+    ///
+    /// The password may be in the URL, or come from PGPASSWORD, ~/.pgpass or a prompt. For a server on another
+    /// machine, add ?sslrootcert=FILE or ?sslrootcert=system to the URL.
     #[arg(long, value_name = "URL", conflicts_with = "members")]
     pub postgres: Option<String>,
-    /// Start nothing; remove what killed runs left in the server of --postgres
+    /// Clean up the --postgres server instead of starting a fleet
+    ///
+    /// This removes the databases and roles that were left behind when an earlier `reeve dev` was killed.
     #[arg(long, requires = "postgres", conflicts_with = "persist")]
     pub clean: bool,
     /// With --clean, also remove the data of persisted fleets whose folder is gone
@@ -104,8 +113,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
 }
 
-/// Refuses a moved or copied folder. A fleet's configuration holds absolute paths, so a copy would use the original's
-/// data.
+/// Refuses a `--persist` folder that was moved or copied. A fleet's configuration holds absolute paths, so a fleet
+/// started from a copy would use the data in the original folder.
 fn check_not_moved(dir: &Path) -> Result<(), Failure> {
     let config = std::fs::read_to_string(dir.join("n1/registry.toml")).unwrap_or_default();
     let config: toml::Table = config.parse().unwrap_or_default();
@@ -170,7 +179,7 @@ async fn start(args: &Args) -> Result<Fleet> {
     builder.start().await.context("starting the fleet")
 }
 
-/// Prepares the fleet for use, and returns only if that fails.
+/// Prepares the fleet for use and then waits forever. Returns only if the preparation fails.
 async fn serve(
     fleet: &mut Fleet,
     args: &Args,
@@ -228,8 +237,8 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
     Ok(fleet.api().tenants().list_tenants(request).await?.into_inner().tenants)
 }
 
-/// A sign-in link for the console. `None` if the call fails, as it does while a persisted fleet still has the cluster
-/// version of an earlier release.
+/// Creates a sign-in link for the console, or returns `None` if the call fails. For example, the call fails while a
+/// persisted fleet still has the cluster version of an earlier release.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::access::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };

@@ -46,8 +46,8 @@ pub(crate) struct UserSchema {
 impl UserSchema {
     /// Pushes the folder as `reeve schema push` does.
     pub(crate) async fn push(&self, fleet: &Fleet) -> Result<()> {
-        // With `--persist`, the user may have corrected a migration that failed in an earlier run, so allow replacing.
-        // A migration that has been applied is never replaced.
+        // Let the push replace migrations: with `--persist`, the user may have corrected a migration that failed in
+        // an earlier run. A migration that has been applied is never replaced.
         let options = PushOptions { replace: true, ..Default::default() };
         let deadline = Instant::now() + UPGRADE_TIMEOUT;
         loop {
@@ -71,7 +71,7 @@ pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
     if dir.is_empty() {
         return Err("it names no folder; write NAME=DIR or DIR".to_owned());
     }
-    // Expand `~` here, because `make` does not, and most shells do not after `NAME=`.
+    // Expand `~` here. `make` never expands it, and most shells do not expand it after `NAME=`.
     let dir = match (Path::new(dir).strip_prefix("~"), std::env::home_dir()) {
         (Ok(below), Some(home)) => home.join(below),
         _ => dir.into(),
@@ -79,7 +79,7 @@ pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
     Ok(SchemaArg { channel: channel.to_owned(), dir })
 }
 
-/// Reads every folder, so that a bad one fails before anything is started.
+/// Reads every `--schema` folder, so that an invalid folder is reported before the fleet starts.
 pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSchema>, Failure> {
     let mut options = Options { layout: first.layout, seed: first.seed.clone(), ..Options::default() };
     let mut schemas: Vec<UserSchema> = Vec::new();
@@ -97,7 +97,7 @@ pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSch
     Ok(schemas)
 }
 
-/// Gives the agents the example folders in `dir`, or else the built-in ones.
+/// Gives the agents the example schemas in `dir`, or the built-in examples if `dir` is `None`.
 pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>) -> Result<Builder> {
     let Some(dir) = dir else {
         return Ok(builder.builtin_examples());

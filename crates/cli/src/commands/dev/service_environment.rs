@@ -9,7 +9,8 @@ use reeve_local::Fleet;
 use super::sql_identity::enroll_in_folder;
 use crate::files;
 
-/// An operator identity for applications that create tenants at sign-up. A service identity may not create tenants.
+/// The name of an identity with the operator role. Applications that create tenants at sign-up need this identity,
+/// because the service role may not create tenants.
 const OPERATOR: &str = "dev-operator";
 
 pub(super) struct ServiceEnvironment {
@@ -42,7 +43,7 @@ impl ServiceEnvironment {
     }
 }
 
-/// `NAME=value`, quoted if a shell needs that.
+/// Formats `NAME=value`. The value is quoted if it has characters that may be special to a shell.
 fn assignment(name: &str, value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/.,:_-".contains(c);
     match value.chars().all(is_plain) {

@@ -1,4 +1,5 @@
-//! The service identity with which `reeve psql`, `reeve url` and users' services read passwords in a development fleet.
+//! The service identity of a development fleet. `reeve psql`, `reeve url` and the user's own services use this
+//! identity to read tenants' passwords.
 
 use std::path::PathBuf;
 
@@ -10,8 +11,8 @@ use reeve_local::Fleet;
 
 use crate::{context_file, files};
 
-/// Enrolls the identity and writes a context, both called `name`. The returned future renews the certificate while it
-/// is polled.
+/// Enrolls an identity called `name`, and writes a CLI context with the same name. As long as the caller polls the
+/// returned future, the future keeps renewing the identity's certificate.
 pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Output = ()> + use<>> {
     let nodes = fleet.addresses();
     let (folder, credentials) = enroll_in_folder(fleet, Role::Service, name).await?;
@@ -21,7 +22,7 @@ pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Outp
     Ok(IdentityFiles::new(cert, key, ca).keep_fresh(api, credentials))
 }
 
-/// Enrolls an identity into a folder of that name in the fleet's folder.
+/// Enrolls an identity, and writes its certificates and key to the subfolder `name` of the fleet's folder.
 pub(super) async fn enroll_in_folder(
     fleet: &Fleet,
     role: Role,

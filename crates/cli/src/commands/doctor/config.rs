@@ -35,7 +35,7 @@ pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
     (checks, meant)
 }
 
-/// Checks the context file. Also returns whether it selects a context.
+/// Checks the context file. Returns the checks, and whether a usable context is selected.
 pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let shown = path.display();
     let enroll = "start a fleet with `reeve dev`, or enroll with `reeve cluster enroll`";

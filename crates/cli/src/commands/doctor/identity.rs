@@ -24,7 +24,7 @@ const KEY: &str = "the key can be read";
 const KEY_MODE: &str = "only you can read the key";
 const MATCH: &str = "the certificate, key and root certificate match";
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate gets a warning when its remaining time is below both this and half of its lifetime.
+/// A certificate gets a warning when it expires within this time and more than half of its lifetime has passed.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
 const ROOT_SOON: Duration = Duration::from_secs(90 * 86_400);
 
@@ -57,7 +57,7 @@ pub fn diagnose(context: &Context, now: SystemTime) -> (Vec<Check>, Option<Crede
     };
     checks.push(check);
     let checks = checks.into_iter().map(|check| check.about(ABOUT)).collect();
-    // Do not return an expired certificate: every node check would only repeat that error.
+    // Return no credentials if the certificate has expired. Otherwise every node's check would report the expiry again.
     (checks, credentials.filter(|_| is_alive))
 }
 
@@ -104,10 +104,10 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
     };
     let renew = match leaf.spiffe().map(|who| who.kind().clone()) {
         Ok(Kind::Service(_)) => {
-            "the service renews it halfway through its lifetime: check that it is running and can write the file"
+            "the service should renew the certificate halfway through its lifetime; check that the service is running and can write the file"
         }
         Ok(Kind::Sso(_)) => "a session is not renewed: run `reeve login` when it has ended",
-        _ => "any command that reaches the registry renews it, such as `reeve whoami`",
+        _ => "to renew the certificate, run any command that reaches the registry, such as `reeve whoami`",
     };
     let Ok(left) = leaf.not_after.duration_since(now) else {
         let over = now.duration_since(leaf.not_after).unwrap_or_default();

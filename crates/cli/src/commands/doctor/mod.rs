@@ -3,7 +3,7 @@
 //! ```text
 //! config (file, context) ─► identity (certificate, key, root) ─► node (name, TCP, TLS, API, clock, version)
 //! ```
-//! A check is skipped when one that it depends on has failed. `reeve cluster check` covers the cluster's own health.
+//! A check is skipped if it depends on a check that has failed. `reeve cluster check` covers the cluster's own health.
 
 mod config;
 mod identity;
@@ -22,7 +22,7 @@ use crate::output::checklist::{ChecklistItem, ticks, verdict};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Check this machine's context file, certificate and key, and its connection to each node
+/// Check this machine's context file, certificate, key and connection to each node
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve doctor\n  reeve doctor --context hospital\n  reeve doctor -o json\n\nNothing is changed, and no secret is shown. `reeve cluster check` checks the cluster itself."
@@ -62,7 +62,7 @@ pub struct Check {
     pub kind: &'static str,
     pub question: String,
     pub result: Level,
-    /// A message with what the check found.
+    /// A message that describes the result.
     pub told: String,
     pub fix: String,
 }

@@ -24,7 +24,8 @@ const KNOWS: &str = "it accepts your identity";
 const CLOCK: &str = "its clock and this machine's agree";
 const VERSION: &str = "it runs the same version as this program";
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for a TLS refusal. A node refuses at once, but may send nothing to a client that it accepts.
+/// How long to wait for a node to reject the client certificate. A rejection arrives at once. The wait needs a limit,
+/// because a node that accepts the certificate may send nothing.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const STEPS: [(&str, &str); 6] = [
@@ -107,7 +108,8 @@ async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check
     let connector = connector(credentials, ExpectedNode::AnyNode);
     let connector = connector.map_err(|error| failed((error.to_string(), "")))?;
     let mut stream = connector.dial(host, port).await.map_err(|error| failed(story(&error)))?;
-    // A node refuses a client certificate only after the handshake has completed, so try to read.
+    // A node's rejection of the client certificate arrives only after the handshake has completed. Read from the
+    // stream to see whether a rejection arrives.
     let mut byte = [0];
     match timeout(REFUSAL_TIMEOUT, stream.read(&mut byte)).await {
         Ok(Err(error)) if of_tls(&error).is_some() => Err(failed(story(&error))),
@@ -154,7 +156,8 @@ fn story(error: &Error) -> (String, &'static str) {
     }
 }
 
-/// Checks API access, the clock and the version. The last two become notes if the role may not read the node's status.
+/// Checks API access, the clock and the version. If the user's role may not read the node's status, the clock and
+/// version checks have the result `Level::Note`.
 async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
     let failed = |failure: Failure| {
         let message = [failure.what, failure.why].into_iter().filter(|part| !part.is_empty());

@@ -1,4 +1,5 @@
-//! Tests each check by breaking what it covers, with real certificates and ports but no fleet.
+//! Tests that each check of `reeve doctor` detects a broken setup. The tests use real certificates and ports, but no
+//! fleet.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -177,7 +178,7 @@ fn missing_or_invalid_files_are_reported() {
 }
 
 #[test]
-fn mismatched_files_are_reported_with_the_wrong_one_named() {
+fn a_mismatched_key_or_root_is_reported_and_the_fix_names_it() {
     let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
     let context = hospital.context();
     let key = fs::read(&context.key).unwrap();
@@ -268,7 +269,7 @@ async fn a_server_without_tls_is_reported() {
 }
 
 #[tokio::test]
-async fn a_node_certificate_with_a_wrong_root_or_name_or_past_expiry_is_reported() {
+async fn a_node_certificate_with_the_wrong_root_identity_or_validity_period_is_reported() {
     let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let now = SystemTime::now();
@@ -287,7 +288,7 @@ async fn a_node_certificate_with_a_wrong_root_or_name_or_past_expiry_is_reported
     only(&diagnose(clinic).await, "node_certificate", Level::Failure, "belongs to cluster \"clinic\"");
     let person = hospital.node("person/eve", &usage, HOUR, now).await;
     only(&diagnose(person).await, "node_certificate", Level::Failure, "where a node was expected");
-    // A valid node certificate passes. The missing API fails the next check.
+    // A valid node certificate passes. The next check fails, because the test listener serves no API.
     let fit = hospital.node("node/1", &node_usage(), HOUR, now).await;
     let checks = diagnose(fit).await;
     assert_eq!(of(&checks, "node_certificate").result, Level::Ok);

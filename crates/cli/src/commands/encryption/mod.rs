@@ -18,10 +18,10 @@ pub struct Encryption {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Show whether each member's folders are encrypted, and where that is required
+    /// Show which members' folders are encrypted, and where encryption is required
     #[command(after_help = "Examples:\n  reeve encryption status\n  reeve encryption status -o wide")]
     Status,
-    /// State that a member's volumes are encrypted where its agent cannot see it
+    /// Declare that a member's volumes are encrypted, if its agent cannot detect this
     #[command(
         after_help = "Examples:\n  reeve encryption attest vn-1 --evidence 'EBS vol-0a1b2c, KMS key alias/db'\n  reeve encryption attest vn-1 --withdraw"
     )]
@@ -40,7 +40,7 @@ enum Verb {
 struct Attest {
     /// The member's name
     member: String,
-    /// What the statement rests on, in one line, for the audit log
+    /// The evidence that the volumes are encrypted, in one line, for the audit log
     #[arg(long, value_name = "TEXT", required_unless_present = "withdraw")]
     evidence: Option<String>,
     /// Withdraw the attestation
@@ -53,7 +53,7 @@ struct Attest {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("whose").required(true).args(["region", "tenant"])))]
 struct Subject {
-    /// Every group with a member in this region, and every tenant whose home it is
+    /// Every group with a member in this region, and every tenant with this home region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
     /// This tenant, and its clones
@@ -67,7 +67,9 @@ struct Subject {
 struct Require {
     #[command(flatten)]
     subject: Subject,
-    /// Require it although data is on members that are not encrypted; an alert fires until it is moved
+    /// Require encryption even if some of the data is on unencrypted members
+    ///
+    /// An alert fires until that data is moved.
     #[arg(long)]
     force: bool,
 }

@@ -14,7 +14,7 @@ pub(super) struct Alert {
     runbook: String,
 }
 
-/// The alert of this name, ignoring case.
+/// Looks up an alert by name, ignoring case.
 pub(super) fn find(name: &str) -> Option<Alert> {
     INDEX.lines().filter(|line| line.starts_with("| [")).find_map(|row| {
         let mut links = row.split('[').filter_map(|link| link.split_once(')')?.0.split_once("]("));

@@ -20,7 +20,9 @@ use crate::output::format::OutputFormat;
 use crate::output::{Page, Show, col, cut, table, wide, wrap};
 use crate::session::Session;
 
-/// Explain an error reason or an alert: what it means, what to do, and whether to retry
+/// Explain an error reason or an alert
+///
+/// Shows what it means, what to do, and whether to retry.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain AgentSilent\n  reeve explain list\n\nWorks offline."
@@ -138,7 +140,7 @@ fn explained(reason: ErrorReason, meaning: &str) -> Explanation {
     }
 }
 
-/// `NotFound` as gRPC writes it: `NOT_FOUND`.
+/// Returns a code's name in gRPC's spelling, such as `NOT_FOUND` for `NotFound`.
 fn code_name(code: Code) -> String {
     let mut name = String::new();
     for letter in format!("{code:?}").chars() {
@@ -150,7 +152,8 @@ fn code_name(code: Code) -> String {
     name
 }
 
-/// Replaces each Markdown link with its text, since the target is a page of the manual.
+/// Replaces each Markdown link with its text. The links are relative paths within the manual, so they do not work in a
+/// terminal.
 fn without_links(text: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
@@ -235,9 +238,10 @@ mod tests {
 
     use super::*;
 
-    /// The page's introduction and the text above each table are written by hand.
+    /// Checks the generated parts of docs/reference/errors.md. That page's introduction and the text above each table
+    /// are written by hand.
     #[test]
-    fn the_errors_page_is_generated_from_this_text() -> anyhow::Result<()> {
+    fn the_errors_page_is_generated_from_the_explanations() -> anyhow::Result<()> {
         let tables = [
             ("Why an operation failed", operation_codes::CODES),
             ("SQLSTATEs", sqlstates::SQLSTATES),
@@ -284,7 +288,7 @@ mod tests {
             assert!(!one.meaning.contains("](") && !one.meaning.contains("##"), "{one:?}");
             assert!(!one.fix.is_empty(), "{one:?}");
             assert!(one.exit > 0, "{one:?}");
-            // Retryable reasons exit with 6. The exception is NO_CAPACITY, which exits as a conflict.
+            // Retryable reasons have exit code 6. The exception is NO_CAPACITY, which has the exit code of a conflict.
             let again = one.retry != Retry::No;
             assert_eq!(again, one.exit == 6 || one.reason == "NO_CAPACITY", "{one:?}");
         }

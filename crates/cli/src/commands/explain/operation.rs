@@ -1,4 +1,4 @@
-//! Explains the reasons that failed operations show: Reeve's own codes and PostgreSQL's SQLSTATEs.
+//! Explains why an operation failed. The reason is one of Reeve's own codes, or a PostgreSQL SQLSTATE.
 
 use serde::Serialize;
 
@@ -7,7 +7,7 @@ use super::sqlstates::{SQLSTATE_CLASSES, SQLSTATES};
 use super::without_links;
 use crate::output::{Page, Show, col, table, wrap};
 
-/// A code, its meaning and what to do. The last two are Markdown.
+/// A code, its meaning and its fix. The meaning and the fix are Markdown.
 pub(super) type Row = (&'static str, &'static str, &'static str);
 
 #[derive(Clone, Debug, Serialize)]
@@ -33,7 +33,8 @@ fn by_class(wanted: &str) -> Option<OperationReason> {
         return None;
     }
     let class = rows(SQLSTATE_CLASSES).find(|row| wanted.starts_with(&row.reason));
-    // An unknown class may be a custom code raised by a migration. Without a digit it is more likely a typo.
+    // A code of an unknown class may be a custom SQLSTATE that a migration raised. But a code without any digit is
+    // more likely a typo, so it gets no explanation.
     let custom = || rows(SQLSTATE_CLASSES).find(|row| row.reason == "other");
     let class = class.or_else(|| wanted.contains(|c: char| c.is_ascii_digit()).then(custom)?)?;
     Some(OperationReason {

@@ -2,18 +2,18 @@
 
 use super::operation::Row;
 
-/// In the order that `reeve explain list` prints them.
+/// The codes, in the order in which `reeve explain list` prints them.
 pub(super) const CODES: &[Row] = &[
     (
         "PREEMPTED",
-        "Maintenance or a scheduled backup, drill or expiry was stopped because another operation needed the \
-         tenant's database.",
+        "The operation was stopped because another operation needed the tenant's database. This can happen to \
+         maintenance, and to a scheduled backup, drill or expiry.",
         "Nothing: it starts again by itself.",
     ),
     (
         "ABANDONED",
-        "The operation was ended without being finished or undone, because its group was lost or the registry was \
-         restored from a backup in which it was open.",
+        "The operation was ended without being finished or undone. Either its group was lost, or the registry was \
+         restored from a backup that was taken before the operation had ended.",
         "Check the tenant with `reeve tenant status`, and repeat the command if it is still needed.",
     ),
     (
@@ -21,7 +21,7 @@ pub(super) const CODES: &[Row] = &[
         "During an online move or an import that follows its source, the copy did not have the rows that the source \
          has. The copy was discarded, and the source keeps serving.",
         "The message names the table. Check the source for a corrupt index or duplicate keys, and start again. A move \
-         with --offline applies no changes.",
+         with --offline avoids this error, because it replays no changes on the copy.",
     ),
     (
         "COPY_INCOMPLETE",
@@ -37,7 +37,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "WAL_MISSING",
-        "The time cannot be reached, because a WAL segment or a base backup is missing from the store.",
+        "Recovery cannot reach the requested time, because a WAL segment or a base backup is missing from the store.",
         "Choose a time that `reeve backup ls TENANT` shows, or restore a backup.",
     ),
     (
@@ -49,14 +49,14 @@ pub(super) const CODES: &[Row] = &[
         "NOT_IN_ARCHIVE",
         "The group was lost so soon after the tenant arrived that the WAL archive has no complete copy of \
          the tenant's database.",
-        "`reeve group recover` uses its last backup instead, if it has one and no --time was given. \
+        "`reeve group recover` uses the tenant's last backup instead, if there is one and no --time was given. \
          Otherwise delete the tenant with `reeve tenant delete --no-backup`, and create it again.",
     ),
     (
         "IMPORT_INTERRUPTED",
         "`reeve tenant import --follow` failed, was stopped or lost its connection before the switch.",
-        "Its output says why. Run it again. If it was killed after it announced that it was closing the \
-         source, first run the statement that it printed.",
+        "The command's output gives the cause. Run the command again. If the command was killed after it announced that it was closing the \
+         source, first run the SQL statement that it printed.",
     ),
     (
         "WRITTEN_DURING_MOVE",
@@ -66,13 +66,13 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SERVER_NOT_EMPTY",
-        "A whole server was to be restored on a group whose own server has a database or a standby.",
-        "Choose another group, or add --logical to load the tenants next to what is there.",
+        "The restore would replace the target group's entire server, but that server already has a database or a standby.",
+        "Choose another group, or add --logical to load the tenants alongside the existing databases.",
     ),
     (
         "COLLATION_CHANGED",
         "A restored server's indexes were built with another version of glibc or ICU than this host has.",
-        "Run `reeve group recover` again. It then loads the tenant, which builds its indexes anew.",
+        "Run `reeve group recover` again. It then loads the tenant's data logically, so the indexes are rebuilt.",
     ),
     (
         "PITR_UNSUPPORTED",
@@ -82,7 +82,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "COMMAND_FAILED",
-        "The command of `reeve rollout exec` failed, or never connected to the database. What it had committed stays, \
+        "The command that `reeve rollout exec` ran has failed, or never connected to the database. Its committed changes remain, \
          and the tenant keeps its version.",
         "Read the command's output, remove the cause, and run `reeve rollout exec` again with the same name.",
     ),
@@ -99,7 +99,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "TEMPLATE",
-        "A template database cannot be copied: its dump is too large, names its own database or roles, or is no \
+        "A template database cannot be copied: its dump is too large, contains the name of the template's database or roles, or is no \
          longer kept.",
         "Change the migration that the message names, or use the channel's newest version.",
     ),
@@ -117,8 +117,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SCHEMA_DRIFT",
-        "The migrations recorded in the tenant's database differ from the channel's: the channel lacks one, or \
-         its file changed after it was applied.",
+        "The migrations recorded in the tenant's database differ from the channel's. Either the channel lacks a migration, or \
+         a migration's file changed after it was applied.",
         "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has a \
          different version of the file.",
     ),
@@ -135,7 +135,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "TABLE_NOT_FOUND",
-        "The tenant's database lacks a table that `--table` of `reeve maintain` names. Nothing was done in it.",
+        "A table given to `reeve maintain` with `--table` does not exist in the tenant's database. No maintenance was done in that database.",
         "Check the spelling. Write SCHEMA.TABLE for a table outside the database's search path.",
     ),
     (
@@ -172,13 +172,13 @@ pub(super) const CODES: &[Row] = &[
         "BACKUP_DAMAGED",
         "An object of the backup is missing or was changed. Nothing was restored from it.",
         "Put the object back from a copy and run `reeve backup verify TENANT --backup ID`, or use another \
-         backup. Take a new one with `reeve backup create TENANT`.",
+         backup. Take a new backup with `reeve backup create TENANT`.",
     ),
     (
         "BACKUP_KEY",
-        "The tenant's key in the store is missing, cannot be decrypted, or is not this backup's. The backup itself was not \
+        "The tenant's key in the store is missing, cannot be decrypted, or is not the key of this backup. The backup itself was not \
          read, and may be intact.",
-        "Put `tenants/TENANT/key` back from a copy of the store. If a later backup has created a new key there, save that first. Then run \
+        "Put `tenants/TENANT/key` back from a copy of the store. If a later backup has created a new key there, save the new key first. Then run \
          `reeve backup verify TENANT ID`.",
     ),
     (
@@ -239,7 +239,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SWAP_FAILED",
-        "The database that should replace the tenant's is gone or incomplete on this server. Nothing was \
+        "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",
         "Restore a backup with `reeve restore TENANT --backup latest`.",
     ),
@@ -247,8 +247,8 @@ pub(super) const CODES: &[Row] = &[
         "SCHEMA_UNKNOWN",
         "The imported database has no migration history, or its history includes a migration that failed or \
          is missing from the channel.",
-        "Push the database's migrations, or resolve the failed one with your migration tool. If the database \
-         has exactly the channel's versions up to some version, name that version with `--schema-version`.",
+        "Push the database's migrations, or resolve the failed migration with your migration tool. If the database's \
+         schema exactly matches one version of the channel, name that version with `--schema-version`.",
     ),
     (
         "DATA_DIR",
@@ -260,13 +260,13 @@ pub(super) const CODES: &[Row] = &[
         "SOCKET_DIR",
         "PostgreSQL's user cannot use `postgres.socket_dir`. The agent does not change the owner or mode \
          of an existing directory.",
-        "Let that user write to it, or name a new directory.",
+        "Give that user write access to the directory, or name a new directory.",
     ),
     (
         "DATABASE_SETTING",
         "PostgreSQL does not accept the value of a setting that the tenant's database was imported with, such as a \
          time zone that this server lacks.",
-        "Import it with `--database-setting NAME=VALUE`, or with `NAME=` to leave the setting out. After a move, update \
+        "Import the tenant with `--database-setting NAME=VALUE`, or with `NAME=` to leave the setting out. After a move, update \
          the target's time zone data.",
     ),
     (
@@ -284,7 +284,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "FINDING",
-        "The isolation check found something in the tenant's database or roles that could reach beyond \
+        "The isolation check found something in the tenant's database or roles that could give access outside \
          the tenant. The message names the rule and the object.",
         "Look the rule up in [isolation.md](../isolation.md), then change the migration or setting that \
          causes it.",
@@ -373,7 +373,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "CREDENTIAL",
         "The agent could not get the tenant's password from the registry.",
-        "Check `reeve cluster status`, and with `reeve principal ls` that the agent is not revoked.",
+        "Check `reeve cluster status`. Also check with `reeve principal ls` that the agent is not revoked.",
     ),
     (
         "LOGIN",
@@ -384,7 +384,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "ROLES",
         "One of the tenant's PostgreSQL roles is missing.",
-        "Check PostgreSQL's log for who dropped it; `reeve isolation scan` shows what else differs.",
+        "Check PostgreSQL's log to find out who dropped the role. `reeve isolation scan` shows any other changes.",
     ),
     (
         "GRANT",
@@ -419,7 +419,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "ADMISSION",
         "The agent could not grant or revoke a tenant's `CONNECT` on an external server.",
-        "On the server, revoke what Reeve did not grant, or restore the tenant. Then retry the operation.",
+        "On the server, revoke the privileges that Reeve did not grant, or restore the tenant. Then retry the operation.",
     ),
     (
         "CLAIMED",
@@ -438,22 +438,22 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "NOT_SHARED",
-        "The agent tried something on its own server that is only for an external one.",
+        "The agent tried an action that is only for external servers, but its server is managed by Reeve.",
         "Report it as a bug, with the agent's log.",
     ),
     (
         "SHARED",
-        "The agent tried something on an external server that is only for a server that Reeve manages.",
+        "The agent tried an action that is only for servers that Reeve manages, but its server is external.",
         "Report it as a bug, with the agent's log.",
     ),
     (
         "NO_PASSWORD",
-        "The agent cannot read the account's password from its file, its variable or Vault.",
+        "The agent cannot read the account's password from the configured file, environment variable or Vault.",
         "Correct the source that the message names.",
     ),
     (
         "PUBLICATION",
-        "The publication of a tenant's change streams or of its move belongs to another role, cannot list a table, or \
+        "The PostgreSQL publication for a tenant's change streams or move cannot be used. It belongs to another role, cannot include a table, or \
          has a damaged record.",
         "Do what the message says.",
     ),
@@ -471,7 +471,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SWITCH_FAILED",
-        "The target of an online move showed no progress for 15 s during the pause, or changed its primary. \
+        "During the pause of an online move, the target group made no progress for 15 s, or its primary changed. \
          The move was undone, and the tenant keeps serving from its source.",
         "Check the target with `reeve group get`, and move the tenant again.",
     ),
@@ -496,7 +496,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "TABLE_LOCKED",
-        "A backup, an online move or an import could not lock a table for a moment, because other sessions kept it locked.",
+        "A backup, an online move or an import needed a brief lock on a table but did not get it, because other sessions kept it locked.",
         "Let long transactions and backups end, and start again. `reeve tenant activity` lists the sessions.",
     ),
     (
@@ -511,39 +511,39 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "UNSUITABLE_SERVER",
-        "The address leads to a pooler, or to a PostgreSQL that Reeve does not support.",
+        "The address belongs to a connection pooler, or to a PostgreSQL server that Reeve does not support.",
         "Give the agent the direct address of PostgreSQL 15 or later.",
     ),
     (
         "TENANT_BLOCKED",
-        "The password is right, and the external server refuses the tenant because it is suspended, fenced or moving.",
+        "The password is correct, but the external server refuses the login because the tenant is suspended, fenced or moving.",
         "Resume the tenant, unfence its group, or wait for the move. Then retry the operation.",
     ),
     (
         "TENANT_LOST",
-        "An external server lacks a tenant that is placed on it, as after a failover to a replica that was behind.",
+        "A tenant is missing from the external server on which the registry places it. This can happen after a failover to a lagging replica.",
         "Restore a backup, or run `reeve tenant move-back` if the tenant had just been moved there. If \
          neither is possible, delete the tenant with --no-backup.",
     ),
     (
         "RESTORE_LOST",
-        "After a failover, an external server has the tenant's database from before its last restore, or from before the undo of that restore.",
-        "Restore again, and name the backup by its id, because `latest` may have been taken since the failover. After a lost undo, `reeve isolation report` names the closed database that has the tenant's rows. To keep the present data instead, take a backup and restore that.",
+        "A failover of an external server has lost the tenant's last restore, or the undo of that restore. The tenant serves its earlier data.",
+        "Restore again, and name the backup by its id, because the latest backup may have been taken after the failover. If an undo was lost, `reeve isolation report` names the closed database that has the tenant's rows. To keep the present data instead, take a backup and restore from it.",
     ),
     (
         "EMERGENCY_SESSION",
-        "A superuser's session, such as one of `reeve-agent psql`, was open in the tenant's database when a move had to stop its writes. The tenant stays where it was.",
+        "A move had to stop writes to the tenant's database, but a superuser's session was open there, for example from `reeve-agent psql`. The tenant stays where it was.",
         "Move the tenant again after that session has ended. The audit log shows who opened it.",
     ),
     (
         "UNLISTED_DATABASE",
-        "A failover has brought back a replaced database of the tenant. Deleting the tenant would drop it, and the final backup would not have its rows.",
-        "Save its rows as the guide to external servers describes, and drop it. To lose them, delete the tenant with `--no-backup`.",
+        "A failover has brought back an old database of the tenant, which had been replaced. Deleting the tenant would drop the old database, and the final backup would not include its rows.",
+        "Save the old database's rows as the guide to external servers describes, then drop that database. To discard the rows instead, delete the tenant with `--no-backup`.",
     ),
     (
         "ANOTHER_SERVER",
-        "The external server's address leads to a server that does not hold this group's tenants.",
-        "Correct `external.host` in the agent's configuration, or the name at the provider.",
+        "The external server's address points to a server that does not hold this group's tenants.",
+        "Correct `external.host` in the agent's configuration, or correct the host name at the provider.",
     ),
     (
         "STANDBY_BEHIND",
@@ -600,7 +600,11 @@ pub(super) const CODES: &[Row] = &[
         "The agent found no supported PostgreSQL installation.",
         "Install PostgreSQL, or set `postgres.bin_dir`.",
     ),
-    ("INITDB", "`initdb` failed to create the instance.", "Fix what its output in the message says."),
+    (
+        "INITDB",
+        "`initdb` failed to create the instance.",
+        "The message has the output of `initdb`. Fix the error that it shows.",
+    ),
     (
         "RUN_AS",
         "The user that should run PostgreSQL does not exist, or is root.",
@@ -624,7 +628,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "REPLAY",
-        "A standby's replay waits for a query on that standby.",
+        "A query on a standby is blocking that standby's WAL replay.",
         "End the query, lower `max_standby_streaming_delay`, or turn on `hot_standby_feedback`.",
     ),
     (
@@ -640,7 +644,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "REBUILD",
         "`pg_basebackup` or `pg_rewind` failed on a standby. The agent retries, with a new clone.",
-        "Fix what the tool's output in the message says; a full disk is a common cause.",
+        "The message has the tool's output. Fix the error that it shows. A full disk is a common cause.",
     ),
     (
         "REWIND",
@@ -665,8 +669,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "LEASE",
-        "The primary's lease expired before it could admit clients.",
-        "Check its connection to the registry and to its standbys.",
+        "The primary's lease expired before the primary could admit clients.",
+        "Check the primary's connection to the registry and to the standbys.",
     ),
     (
         "GUARD",
@@ -675,9 +679,9 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "TABLES",
-        "A change stream's tables cannot be streamed: one is missing, has no replica identity, or has a column \
+        "A change stream's tables cannot be streamed: a table is missing, has no replica identity, or has a column \
          without a masking rule.",
-        "The message names them. Correct the tables, or create the stream with other tables or rules.",
+        "The message names the tables. Correct them, or create the stream with other tables or rules.",
     ),
     (
         "SINK",
@@ -686,18 +690,18 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SNAPSHOT",
-        "A change stream's snapshot was interrupted, as when a migration needed one of its tables.",
+        "A change stream's snapshot was interrupted, for example because a migration needed one of its tables.",
         "Nothing: the snapshot begins again.",
     ),
     (
         "ACCOUNT",
         "The agent's account in PostgreSQL lacks a right that every feature needs.",
-        "Grant the account what the message names.",
+        "Grant the account the right that the message names.",
     ),
     (
         "MISSING_CAPABILITY",
-        "The agent's account in PostgreSQL may not do what this feature needs.",
-        "Grant the account what the message names, or do without the feature.",
+        "The agent's account in PostgreSQL lacks a right that this feature needs.",
+        "Grant the account the right that the message names, or do without the feature.",
     ),
     (
         "STREAMS",

@@ -2,7 +2,7 @@
 
 use reeve_client::v1::ErrorReason as R;
 
-/// The reasons under each heading of the page, with their meaning in Markdown.
+/// The headings of docs/reference/errors.md, each with its reasons and their meanings. The meanings are Markdown.
 pub(super) const SECTIONS: &[(&str, &[(R, &str)])] = &[
     ("The request", REQUEST),
     ("Authentication and access", CALLER),
@@ -14,20 +14,20 @@ pub(super) const SECTIONS: &[(&str, &[(R, &str)])] = &[
 const REQUEST: &[(R, &str)] = &[
     (
         R::BadField,
-        "A field of the request is invalid. Metadata `field` gives its path (`claims[2].key`), as does \
+        "A field of the request is invalid. Metadata `field` gives the field's path, such as `claims[2].key`. The path is also in \
          `BadRequest`. The path `request` means that the message itself is too long or cannot be decoded. \
          Correct the field.",
     ),
     (
         R::UnknownField,
-        "A write request has a field that this node does not know, so it was not executed. Metadata \
-         `field` gives its path, ending in the field number (`turn.77`), as does `BadRequest`. The client \
+        "A write request has a field that this node does not know, so the request was not executed. Metadata \
+         `field` and `BadRequest` give the field's path, which ends in the field number (`turn.77`). The client \
          is newer than the node, or the number is wrong. Use a node that is as new as the client, upgrade \
          the nodes, or omit the field.",
     ),
     (
         R::NotOffered,
-        "This node does not implement the method: it is misspelled, belongs to a later release, or is \
+        "This node does not implement the method. The method is misspelled, belongs to a later release, or is \
          disabled (`bench.empty`). A compressed request also gets this error; send it uncompressed. \
          Retrying does not help.",
     ),
@@ -80,10 +80,10 @@ const CALLER: &[(R, &str)] = &[
          it. The node's log has the details. Open sessions, API tokens and enrolled certificates keep \
          working.",
     ),
-    (R::SessionNotFound, "No open session has this id. `reeve session ls` lists them."),
+    (R::SessionNotFound, "No open session has this id. `reeve session ls` lists the sessions."),
     (
         R::Unauthenticated,
-        "The caller sent no certificate, or one whose identity this cluster does not know. Enroll with a join token.",
+        "The caller sent no certificate, or a certificate for an identity that this cluster does not know. Enroll with a join token.",
     ),
     (
         R::PermissionDenied,
@@ -97,18 +97,18 @@ const CALLER: &[(R, &str)] = &[
          If that is refused too, you are revoked: contact an admin. If it succeeds, it lists your current \
          permissions; retry the request.",
     ),
-    (R::PrincipalNotFound, "No principal has this id. `AccessService.ListPrincipals` shows them."),
+    (R::PrincipalNotFound, "No principal has this id. `AccessService.ListPrincipals` lists the principals."),
     (
         R::ApprovalRequired,
         "A [policy](../guides/policies.md) allows the request only with a second person's approval, and an \
-         approval is now pending. Metadata `approval` gives its id, and `policy` the policy. Have another \
+         approval is now pending. Metadata `approval` gives the approval's id, and `policy` names the policy. Have another \
          person run `reeve approval approve ID`, then repeat the same request within an hour.",
     ),
     (
         R::ApprovalNotFound,
-        "There is no such approval, or none that you may see. `reeve approval ls --all` lists them.",
+        "The approval does not exist, or you may not see it. `reeve approval ls --all` lists the approvals.",
     ),
-    (R::PolicyNotFound, "There is no access policy of this name. `reeve policy ls` lists them."),
+    (R::PolicyNotFound, "There is no access policy of this name. `reeve policy ls` lists the policies."),
     (R::LastAdmin, "The last admin cannot be revoked. Enroll another admin first."),
     (
         R::TokenInvalid,
@@ -117,8 +117,8 @@ const CALLER: &[(R, &str)] = &[
     (R::TokenExpired, "The join token has expired. Ask an admin for a new one."),
     (
         R::TokenUsed,
-        "The join token was already used for another certificate request. Ask an admin for a new one, and \
-         find out who used it.",
+        "The join token was already used for another certificate request. Ask an admin for a new token, and \
+         find out who used the old one.",
     ),
 ];
 
@@ -132,50 +132,50 @@ const TENANTS: &[(R, &str)] = &[
     (
         R::TenantNotServing,
         "The tenant exists but is provisioning, suspended, deleting or failed, or its group is fenced. \
-         Metadata has `tenant`, `state` and `revision`, `stale` (`true` if the answer may be out of date), \
-         and `explanation` if `explain` was set. Reject the tenant's requests, and retry later.",
+         The metadata has `tenant`, `state`, `revision` and `stale`, which is `true` if the answer may be out of date. \
+         It also has `explanation` if `explain` was set. Reject the tenant's requests, and retry later.",
     ),
     (
         R::ClaimTaken,
-        "A tenant already has the slug, domain, header or token subject in metadata `claim`. If it is the \
-         slug, the tenant already exists. Otherwise choose another value, or remove it from that tenant \
+        "A tenant already has the slug, domain, header or token subject in metadata `claim`. If the claim is the \
+         slug, the tenant already exists. Otherwise choose another value, or remove the claim from the other tenant \
          first.",
     ),
     (
         R::EtagMismatch,
         "The resource changed since it was read; metadata `etag` is its current etag. Read it again, \
-         review the change, and resend it with a new `request_id`.",
+         review the change, and resend the request with a new `request_id`.",
     ),
     (
         R::WrongState,
-        "The resource's current state does not allow this request; the message names the state that would.",
+        "The resource's current state does not allow this request. The message names the required state.",
     ),
     (
         R::NotIsolated,
         "An open finding of the isolation check (metadata `finding`) blocks the tenant; the message names \
-         it. Fix it ([isolation.md](../isolation.md)), and retry when the next check, within a minute, has \
-         closed it.",
+         the finding. Fix its cause ([isolation.md](../isolation.md)). The next check runs within a minute and \
+         closes the finding. Then retry.",
     ),
     (R::AlreadyExists, "A resource with this name already exists. Use it, or choose another name."),
     (
         R::NoCapacity,
         "No group in the home region (metadata `region`) can take this class of tenant. A group must be \
          ready, responsive and unfenced, and must have capacity. The message gives the reason for each \
-         group. Fix that, or add an agent in the region.",
+         group. Fix one of the groups, or add an agent in the region.",
     ),
-    (R::RegionUnknown, "No region has this name. `GroupService.ListRegions` shows them."),
+    (R::RegionUnknown, "No region has this name. `GroupService.ListRegions` lists the regions."),
     (
         R::GroupNotFound,
-        "No group has this name, or the agent belongs to no group. `GroupService.ListGroups` shows them.",
+        "No group has this name, or the agent belongs to no group. `GroupService.ListGroups` lists the groups.",
     ),
     (
         R::TenantNotReady,
-        "The tenant is active, but its services would fail to connect (metadata `cause`). Returned only if \
+        "The tenant is active, but its services would fail to connect (metadata `cause`). This error is returned only if \
          `require_ready` is set. `reeve tenant status` shows why \
          ([docs/guides/monitoring.md](../guides/monitoring.md#tenant-readiness)). Retry later, or without \
          `require_ready`.",
     ),
-    (R::WebhookNotFound, "There is no webhook of this name. `reeve webhook ls` lists them."),
+    (R::WebhookNotFound, "There is no webhook of this name. `reeve webhook ls` lists the webhooks."),
     (
         R::AlertNotFound,
         "This id matches neither an open alert nor one of the last 500 resolved alerts. `reeve alert ls \
@@ -185,11 +185,11 @@ const TENANTS: &[(R, &str)] = &[
         R::SchemaNotFound,
         "The registry does not store this schema channel, or a chunk of its files. The registry has no files \
          for a channel that exists only as a folder on the agents. `reeve schema ls` shows the channels; \
-         `reeve schema push` stores one.",
+         `reeve schema push` stores a channel.",
     ),
     (
         R::StreamNotFound,
-        "No change stream has this id. A stream is removed with its tenant, and when an agent refuses its \
+        "No change stream has this id. A stream is removed when its tenant is deleted, or when an agent refuses the stream's \
          tables at creation. `reeve cdc ls` lists the streams.",
     ),
     (
@@ -199,12 +199,12 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::RolloutNotFound,
-        "No rollout has this id, or the channel has had none. The registry keeps the open rollouts and the \
+        "No rollout has this id, or the channel has never had a rollout. The registry keeps the open rollouts and the \
          last 100 that ended; `reeve rollout ls` lists them.",
     ),
     (
         R::StoreNotFound,
-        "There is no backup store of this name, or none in any region that the tenant allows. `reeve backup \
+        "There is no backup store of this name, or no store is in a region that the tenant allows. `reeve backup \
          store ls` shows the stores; `reeve backup store add` adds one.",
     ),
     (
@@ -223,7 +223,7 @@ const TENANTS: &[(R, &str)] = &[
 const OPERATIONS: &[(R, &str)] = &[
     (
         R::OperationNotFound,
-        "No running or archived operation has this id. `OperationService.ListOperations` lists them.",
+        "No running or archived operation has this id. `OperationService.ListOperations` lists the operations.",
     ),
     (
         R::OperationInProgress,
@@ -233,7 +233,7 @@ const OPERATIONS: &[(R, &str)] = &[
     (
         R::QueueFull,
         "The queue is full: it holds at most 8 operations per tenant and 10,000 per fleet. Retry when some \
-         have finished. `reeve op ls --state queued` lists them, and `waits_for` shows what each is waiting \
+         have finished. `reeve op ls --state queued` lists the queued operations, and `waits_for` shows what each is waiting \
          for.",
     ),
     (
@@ -256,7 +256,7 @@ const REGISTRY: &[(R, &str)] = &[
     ),
     (
         R::NodeStopping,
-        "The node is shutting down. It closes watches, sessions and waits, and lets running calls finish. \
+        "The node is shutting down. It closes watches, sessions and calls that wait for an event, and lets other running calls finish. \
          Retry on another node immediately.",
     ),
     (
@@ -269,21 +269,21 @@ const REGISTRY: &[(R, &str)] = &[
         "This node cannot decrypt the secret, because its root key is missing or wrong. Retry on another \
          node, and notify an operator.",
     ),
-    (R::NodeNotFound, "No registry node has this id. `ClusterService.GetCluster` shows them."),
+    (R::NodeNotFound, "No registry node has this id. `ClusterService.GetCluster` lists the nodes."),
     (
         R::QuorumAtRisk,
         "Removing the node would leave too few healthy voters for a quorum, which would stop all writes; \
          the message gives the numbers. A voter is healthy if it answered the leader within ten seconds and \
          its disk is not full. Restore the other nodes or add one first. This error also occurs while an \
          earlier removal is unfinished: wait until `reeve cluster members` no longer lists that node. \
-         `force` removes the node anyway, and it stops being a voter once the others can form a quorum \
+         `force` removes the node anyway. The node then stops being a voter once the other nodes can form a quorum \
          without it. The last voter cannot be removed.",
     ),
     (
         R::ArchiveIncomplete,
-        "This node is filling a gap in its archive, or has just started and is still opening it. Retry on \
+        "This node is filling a gap in its archive, or has just started and is still opening the archive. Retry on \
          another node, or after the delay in `RetryInfo`. If `SaveSnapshot` fails midway with this error, \
-         start it again, as `reeve cluster snapshot save` does.",
+         call it again. `reeve cluster snapshot save` does that automatically.",
     ),
     (
         R::DiskFull,
@@ -294,12 +294,12 @@ const REGISTRY: &[(R, &str)] = &[
     (
         R::ClusterVersionTooLow,
         "The request needs a later [cluster version](../guides/upgrades.md) than some nodes support; the \
-         message names them. Nothing was changed. Upgrade all nodes, then retry.",
+         message names those nodes. Nothing was changed. Upgrade all nodes, then retry.",
     ),
     (
         R::ProgramVersionUnfit,
         "The joining node runs a release that is too old or too new to read this cluster's log. Install \
          the release that the other nodes run.",
     ),
-    (R::Internal, "A bug in Reeve, or a failing disk. The node's log has the cause; please report it."),
+    (R::Internal, "Reeve has a bug, or a disk is failing. The node's log has the cause; please report it."),
 ];

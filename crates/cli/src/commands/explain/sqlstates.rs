@@ -22,7 +22,7 @@ pub(super) const SQLSTATES: &[Row] = &[
     ),
     (
         "23503",
-        "foreign_key_violation: a row refers to one that does not exist.",
+        "foreign_key_violation: a row refers to another row that does not exist.",
         "Insert the referenced rows first.",
     ),
     (
@@ -59,17 +59,17 @@ pub(super) const SQLSTATES: &[Row] = &[
     ),
     (
         "3F000",
-        "invalid_schema_name: the schema does not exist, or `search_path` selects none.",
+        "invalid_schema_name: the schema does not exist, or `search_path` names no existing schema.",
         "Create the schema first, or qualify the name.",
     ),
     (
         "40001",
-        "serialization_failure: the transaction conflicted with another. It is retried.",
+        "serialization_failure: the transaction conflicted with another transaction. The step is retried.",
         "Nothing, unless it keeps happening.",
     ),
     (
         "40P01",
-        "deadlock_detected: two transactions waited for each other. It is retried.",
+        "deadlock_detected: two transactions waited for each other. The step is retried.",
         "If it keeps happening, find the other session in PostgreSQL's log.",
     ),
     (
@@ -101,7 +101,7 @@ pub(super) const SQLSTATES: &[Row] = &[
     (
         "42883",
         "undefined_function: no function or operator has this name and these argument types.",
-        "Check the types, and whether it needs `CREATE EXTENSION`.",
+        "Check the types, and whether the function needs `CREATE EXTENSION`.",
     ),
     (
         "42P01",
@@ -124,16 +124,16 @@ pub(super) const SQLSTATES: &[Row] = &[
         "53400",
         "configuration_limit_exceeded: the database has reached its size quota, or a statement has exceeded \
          `temp_file_limit`.",
-        "`reeve top --sort size` shows a blocked tenant. Raise its quota with `reeve tenant set TENANT --quota SIZE`.",
+        "`reeve top --sort size` shows whether the tenant is blocked. Raise its quota with `reeve tenant set TENANT --quota SIZE`.",
     ),
     (
         "55006",
-        "object_in_use: another session is using the object. It is retried.",
+        "object_in_use: another session is using the object. The step is retried.",
         "If it lasts, find the session in `pg_stat_activity`.",
     ),
     (
         "55P03",
-        "lock_not_available: a lock was not granted in time. It is retried.",
+        "lock_not_available: a lock was not granted in time. The step is retried.",
         "If it lasts, find the blocking session in `pg_stat_activity`.",
     ),
     (
@@ -143,12 +143,12 @@ pub(super) const SQLSTATES: &[Row] = &[
     ),
     (
         "57P01",
-        "admin_shutdown: the session was terminated, or the server shut down. It is retried.",
+        "admin_shutdown: the session was terminated, or the server shut down. The step is retried.",
         "Check that PostgreSQL is running again.",
     ),
     (
         "57P03",
-        "cannot_connect_now: the server is starting, stopping or recovering. It is retried.",
+        "cannot_connect_now: the server is starting, stopping or recovering. The step is retried.",
         "Wait; read PostgreSQL's log if it lasts.",
     ),
     (
@@ -158,7 +158,8 @@ pub(super) const SQLSTATES: &[Row] = &[
     ),
 ];
 
-/// The first two characters of a code, and `other` for a class that PostgreSQL does not define.
+/// The SQLSTATE classes. A class is the first two characters of a code. The row `other` covers every class that
+/// PostgreSQL does not define.
 pub(super) const SQLSTATE_CLASSES: &[Row] = &[
     ("00", "The statement succeeded.", "Nothing."),
     ("01", "The server sent a warning.", "Read PostgreSQL's log."),
@@ -167,7 +168,11 @@ pub(super) const SQLSTATE_CLASSES: &[Row] = &[
     ("08", "The connection failed or broke.", "Check that PostgreSQL is running and reachable."),
     ("09", "A triggered action failed.", "Check the triggers of the table."),
     ("0A", "The feature is not supported.", "Fix the statement at the file and line shown."),
-    ("0B", "A transaction was started where none can be.", "Fix the statement at the file and line shown."),
+    (
+        "0B",
+        "A transaction was started where that is not allowed.",
+        "Fix the statement at the file and line shown.",
+    ),
     ("0F", "A locator is invalid.", "Fix the statement at the file and line shown."),
     ("0L", "The grantor is invalid.", "Remove the `GRANT` or `REVOKE`."),
     ("0P", "The role specification is invalid.", "Remove the role's name from the migration."),
@@ -194,7 +199,7 @@ pub(super) const SQLSTATE_CLASSES: &[Row] = &[
     ("26", "The prepared statement does not exist.", "Fix the statement at the file and line shown."),
     ("27", "A trigger changed a row that the statement also changes.", "Check the triggers of the table."),
     ("28", "The login was refused.", "Check `reeve tenant status` and PostgreSQL's log."),
-    ("2B", "Other objects or privileges depend on this one.", "Drop them first, or use `CASCADE`."),
+    ("2B", "Other objects or privileges depend on this object.", "Drop them first, or use `CASCADE`."),
     ("2D", "`COMMIT` or `ROLLBACK` is not allowed here.", "Fix the statement at the file and line shown."),
     ("2F", "An SQL function failed.", "Fix the function."),
     ("34", "The cursor does not exist.", "Fix the statement at the file and line shown."),
@@ -205,7 +210,7 @@ pub(super) const SQLSTATE_CLASSES: &[Row] = &[
     ("3F", "The schema does not exist.", "Fix the statement at the file and line shown."),
     (
         "40",
-        "The transaction was rolled back, usually after a conflict with another.",
+        "The transaction was rolled back, usually after a conflict with another transaction.",
         "Nothing, unless it keeps happening.",
     ),
     (
@@ -214,7 +219,11 @@ pub(super) const SQLSTATE_CLASSES: &[Row] = &[
         "Fix the statement at the file and line shown.",
     ),
     ("44", "A row breaks a view's `WITH CHECK OPTION`.", "Fix the row or the view."),
-    ("53", "The server is short of disk, memory or connections.", "Free some, or raise the limit."),
+    (
+        "53",
+        "The server is short of disk, memory or connections.",
+        "Free up the resource, or raise its limit.",
+    ),
     ("54", "The statement exceeds a limit of PostgreSQL.", "Simplify or split it."),
     (
         "55",
@@ -230,7 +239,7 @@ pub(super) const SQLSTATE_CLASSES: &[Row] = &[
     ("XX", "PostgreSQL hit an internal error or corrupt data.", "Read PostgreSQL's log and check the disk."),
     (
         "other",
-        "PostgreSQL does not define this class, so a function or an extension raised it.",
+        "PostgreSQL does not define this class, so the error must come from a function or an extension.",
         "Search the migrations for the code.",
     ),
 ];

@@ -1,4 +1,5 @@
-//! `reeve group dismiss-wal`: dismisses the report of a member's diverged WAL.
+//! `reeve group dismiss-wal`: stops reporting a member's diverged WAL, which holds commits that the new primary never
+//! received.
 
 use clap::Args;
 use reeve_client::v1::manage_replication_request::Action;
@@ -11,7 +12,7 @@ use crate::session::Session;
 /// Stop reporting a member's commits that a new primary never received
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group dismiss-wal vn-1 vn-2 --reason 'no client saw these commits'\n\nThe WAL stays on the member's host. Deleting its folder there ends the report too."
+    after_help = "Examples:\n  reeve group dismiss-wal vn-1 vn-2 --reason 'no client saw these commits'\n\nThe WAL stays on the member's host. Deleting the folder with that WAL also stops the reporting."
 )]
 pub struct DismissWal {
     /// The group's name

@@ -16,8 +16,8 @@ const HELP: &str = "Examples:
   reeve group lease vn-1 1s
   reeve group lease vn-1 3s --dry-run
 
-A lost primary is replaced when its lease has expired. With 1s, a pause of 0.4 s on the primary's
-host, or a restart of its agent, also causes a failover.";
+A lost primary is replaced when its lease has expired. With a lease of 1s, a failover also happens
+if the primary's host pauses for 0.4 s, or if the primary's agent restarts.";
 
 /// Choose how soon a lost primary is replaced
 #[derive(Debug, Args)]

@@ -27,7 +27,7 @@ pub struct Pause {
     /// For how long; at most 7d
     #[arg(long = "for", value_parser = session::duration, default_value = "1h", value_name = "TIME")]
     pause: Duration,
-    /// Why; shown by `reeve group get`, and written to the audit log
+    /// The reason, for `reeve group get` and the audit log
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -40,7 +40,9 @@ pub struct Pause {
 pub struct Resume {
     /// The group's name
     group: String,
-    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    /// Continue even if this may discard acknowledged commits
+    ///
+    /// That risk exists only while the group has no working primary.
     #[arg(long)]
     accept_data_loss: bool,
     /// The reason, in one line, for the audit log
@@ -50,7 +52,7 @@ pub struct Resume {
     trial: DryRunArgs,
 }
 
-/// Choose what a commit waits for
+/// Choose whether commits wait for standbys
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve group durability vn-1 strict\n  reeve group durability vn-1 default --dry-run"
@@ -60,7 +62,9 @@ pub struct Durability {
     group: String,
     #[arg(value_enum)]
     mode: Mode,
-    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    /// Continue even if this may discard acknowledged commits
+    ///
+    /// That risk exists only while the group has no working primary.
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -69,9 +73,9 @@ pub struct Durability {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Mode {
-    /// Always wait for standbys; without one, writes stop
+    /// Always wait for standbys; if there is no standby, writes stop
     Strict,
-    /// Wait for standbys while there are any; without one, writes continue and automatic failover is off
+    /// Wait for standbys; if there is no standby, writes continue and automatic failover is off
     Available,
     /// Wait for no standby; a failover may lose the last commits
     Async,
@@ -82,7 +86,7 @@ enum Mode {
 /// Remove a standby or a spare agent from its group
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group remove-member vn-1 vn-3 --reason 'host retired'\n  reeve group remove-member vn-1 vn-3 --confirm vn-3\n\nIts agent is revoked, and its data stays on its host. To remove the primary, run `reeve group switchover` first."
+    after_help = "Examples:\n  reeve group remove-member vn-1 vn-3 --reason 'host retired'\n  reeve group remove-member vn-1 vn-3 --confirm vn-3\n\nThe member's agent is revoked. The member's data stays on its host. To remove the primary, run `reeve group switchover` first."
 )]
 pub struct RemoveMember {
     #[command(flatten)]
@@ -108,7 +112,10 @@ struct Standby {
     /// The standby's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "MEMBER")]
     confirm: Option<String>,
-    /// Go on even if this may discard acknowledged commits, or the healthy copy of a database that is damaged on the primary
+    /// Continue even if this may lose data
+    ///
+    /// The standby may hold acknowledged commits that would be discarded. It may also hold the healthy copy of a
+    /// database that is damaged on the primary.
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -156,8 +163,8 @@ impl Change<'_> {
         };
         let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
         let replication = Some(match self.trial.dry_run && !is_setting {
-            // In a dry run, show the current state. The response shows the state just after the change has begun,
-            // in which a healthy group looks broken.
+            // In a dry run, show the current state instead of the response. The response describes the moment just
+            // after the change would begin, and at that moment even a healthy group looks broken.
             true => Replication::from(&ReplicationStatus {
                 durability: status.durability,
                 ..super::status::replication(session, self.group).await?
@@ -299,7 +306,7 @@ impl Standby {
     }
 }
 
-/// Asks for a confirmation, and checks it in the CLI. A dry run needs none.
+/// Asks for a confirmation, and checks the answer in the CLI. A dry run needs no confirmation.
 pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<(), Failure> {
     if given.is_none() && trial.dry_run || confirmed(given, stake, trial)? == stake.expected {
         return Ok(());

@@ -38,11 +38,13 @@ enum Verb {
     /// List the groups of PostgreSQL instances
     #[command(after_help = "Examples:\n  reeve group ls\n  reeve group ls --region vn -o json")]
     Ls {
-        /// Only those in this region
+        /// Only the groups in this region
         #[arg(long, value_name = "REGION")]
         region: Option<String>,
     },
-    /// Show one group and its members; for an external group, its server and what works there
+    /// Show one group and its members
+    ///
+    /// For an external group, this shows the server and the features that it supports.
     #[command(after_help = "Examples:\n  reeve group get vn-1\n  reeve group get vn-1 -o json")]
     Get {
         /// The group's name
@@ -70,7 +72,7 @@ enum Verb {
     SetMember(policy::SetMember),
     Maintenance(policy::Maintenance),
     SlowStatements(slow_statements::SlowStatements),
-    /// Stop placing and moving tenants onto a group; those that it has are served as before
+    /// Stop placing and moving tenants onto a group; its current tenants are unaffected
     #[command(after_help = "Examples:\n  reeve group cordon vn-1 --reason 'to be replaced'")]
     Cordon(cordon::Cordon),
     /// Let a cordoned group take new tenants again
@@ -87,7 +89,7 @@ enum Verb {
 /// Disconnect and refuse all clients of a group, regardless of its state
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group fence vn-1 --reason 'failing disk'\n  reeve group fence vn-1 --confirm vn-1\n\nIts tenants no longer resolve, PostgreSQL refuses their logins, and its epoch is incremented. `reeve group unfence` undoes it."
+    after_help = "Examples:\n  reeve group fence vn-1 --reason 'failing disk'\n  reeve group fence vn-1 --confirm vn-1\n\nThe group's tenants no longer resolve, and PostgreSQL refuses their logins. The group's epoch is incremented. `reeve group unfence` removes the fence."
 )]
 struct Fence {
     /// The group's name
@@ -154,7 +156,8 @@ pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure
     Ok(answer.into_inner().group.map(Shown::from))
 }
 
-/// Fails if the group lacks the feature. The registry checks this too, but only after the user has had to confirm.
+/// Fails if the group lacks the feature. The registry checks this too, but checking here first avoids asking the user
+/// to confirm a request that would be refused.
 async fn require(name: &str, feature: Feature, session: &Session) -> Result<(), Failure> {
     let external = get(name, session).await?.and_then(|group| group.external);
     let mut features = external.iter().flat_map(|external| &external.features);

@@ -10,21 +10,21 @@ use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::{self, Session};
 
-/// Let a group and the services at its site work while they cannot reach the registry
+/// Keep a group and its site's services working while the registry is unreachable
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group offline vn-1 --for 7d --service ehr-hue\n  reeve group offline vn-1 --off\n\nTheir certificates last longer by twice this time, and the services may save the passwords of the group's tenants. Revocations, suspensions and rotations reach a site only when its link returns. Each call replaces the earlier services."
+    after_help = "Examples:\n  reeve group offline vn-1 --for 7d --service ehr-hue\n  reeve group offline vn-1 --off\n\nThe certificates of the group and of the services are extended by twice the --for time. The services may also save the passwords of the group's tenants. Revocations, suspensions and rotations reach the site only when it can reach the registry again. Each run of this command replaces the earlier list of services."
 )]
 pub struct Offline {
     /// The group's name
     group: String,
-    /// For how long after the link fails; at most 30d
+    /// How long the site may work without the registry; at most 30d
     #[arg(long = "for", value_parser = session::duration, value_name = "TIME", required_unless_present = "off")]
     limit: Option<Duration>,
     /// A service at the site, by the name that it was enrolled with; may be repeated
     #[arg(long = "service", value_name = "NAME")]
     services: Vec<String>,
-    /// Turn it off; certificates that were issued stay valid
+    /// Turn offline operation off; certificates that were already issued stay valid
     #[arg(long, conflicts_with_all = ["limit", "services"])]
     off: bool,
     /// The reason, in one line, for the audit log

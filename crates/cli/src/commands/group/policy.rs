@@ -14,16 +14,16 @@ const SET_MEMBER_HELP: &str = "Examples:
   reeve group set-member vn-1 vn-2 --zone hanoi-b
   reeve group set-member vn-1 vn-3 --priority never
 
-Commits wait for standbys outside the primary's zone while there are any. A failover promotes the
-standby with the most WAL; the priority decides between standbys that have all of it.";
+If there are standbys outside the primary's zone, commits wait for those standbys. A failover
+promotes the standby with the most WAL. If several standbys have that WAL, the priority decides.";
 
 const MAINTENANCE_HELP: &str = "Examples:
   reeve group maintenance vn-1 --window 'sat,sun 19:00-21:00'
   reeve group maintenance vn-1 --automatic-restarts off
 
 When a package update replaces PostgreSQL's programs, the standbys restart and the primary switches
-over. By default that begins at once. While it waits, the alert RestartPending is open. An online
-move away from the group also switches inside the window.";
+over. By default the restarts begin at once. While they are delayed, the alert RestartPending is
+open. The window also applies to the final switch of an online move away from the group.";
 
 /// Set a member's zone or failover priority
 #[derive(Debug, Args)]
@@ -33,10 +33,14 @@ pub struct SetMember {
     group: String,
     /// The member's name
     member: String,
-    /// The failure domain of its host, such as a room or an availability zone; `none` removes it
+    /// The failure domain of the member's host, such as a room or an availability zone
+    ///
+    /// `none` removes the zone.
     #[arg(long, group = "change", value_name = "ZONE")]
     zone: Option<String>,
-    /// From 1 to 100, where higher is promoted first, or `never`; a new member has 50
+    /// The failover priority, from 1 to 100, or `never`
+    ///
+    /// A member with a higher priority is promoted first. A new member has priority 50.
     #[arg(long, group = "change", value_parser = priority, value_name = "PRIORITY")]
     priority: Option<u8>,
     /// The reason, in one line, for the audit log
@@ -73,7 +77,7 @@ fn priority(text: &str) -> Result<u8, String> {
     }
 }
 
-/// Converts a flag's value to lower case. Returns an empty string for `removes`, the keyword that clears the value.
+/// Converts a flag's value to lower case. If the value is the keyword `removes`, returns an empty string, which clears the setting.
 fn value(text: &str, removes: &str) -> String {
     Some(text.to_ascii_lowercase()).filter(|text| text != removes).unwrap_or_default()
 }

@@ -17,9 +17,9 @@ const SWITCHOVER_HELP: &str = "Examples:
   reeve group switchover vn-1
   reeve group switchover vn-1 --to vn-2 --reason 'kernel update'
 
-The primary shuts down cleanly and rejoins as a standby. No commit is lost, and every connection
-to it is closed. The exit code is 8 if it stays the primary, and 4 if a member other than the
-requested one takes over.
+The primary shuts down cleanly, which closes all its connections, and rejoins as a standby. No
+commit is lost. The exit code is 8 if the primary does not change, and 4 if a member other than
+the requested one takes over.
 
 In an external group, a spare agent becomes the acting agent. The provider's server is not touched.";
 
@@ -28,9 +28,9 @@ const FAILOVER_HELP: &str = "Examples:
   reeve group failover vn-1 --to sg-1 --accept-data-loss --dry-run
   reeve group failover vn-1 --to sg-1 --accept-data-loss --confirm vn-1
 
-Use `reeve group switchover` while the primary works. Without --accept-data-loss, only a standby
-that has every acknowledged commit is promoted, which may not be the one asked for. The exit code
-is 8 if the old primary returns, and 4 if a member other than the requested one takes over.";
+If the primary still works, use `reeve group switchover` instead. Without --accept-data-loss, only a
+standby that has every acknowledged commit is promoted. That standby may differ from --to. The exit
+code is 8 if the old primary returns, and 4 if a member other than the requested one takes over.";
 
 /// Make a standby the primary, without losing a commit
 #[derive(Debug, Args)]
@@ -55,7 +55,10 @@ pub struct Failover {
 struct Promotion {
     /// The group's name
     group: String,
-    /// The standby to promote; by default one in the primary's region, by priority and then lag in a switchover, or with the most WAL in a failover
+    /// The standby to promote
+    ///
+    /// By default, a standby in the primary's region is chosen. A switchover chooses by priority, and then by lag. A
+    /// failover chooses the standby with the most WAL.
     #[arg(long, value_name = "MEMBER")]
     to: Option<String>,
     /// The group's name, to confirm data loss or a change of region; prompted for on a terminal
@@ -114,7 +117,8 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
     let new = primary(session, group).await?;
     let after = wait::for_rejoin(session, group, &old, after).await;
-    // With `--request-id`, an earlier run may already have changed the primary. The history then names the old one.
+    // An earlier run with the same `--request-id` may already have changed the primary. In that case `old` is already
+    // the new primary, so take the old primary's name from the history.
     let is_repeat = session.flags().request_id.is_some() && begun.phase() == ReplicationPhase::Steady;
     let old = match after.history.first() {
         Some(last) if is_repeat => &last.from,
@@ -156,7 +160,8 @@ fn review_risk(
             Some("commits that the new primary has not received would be lost".to_owned())
         }
         (_, None) => return Ok(()),
-        // The registry refuses this case, so there is nothing to confirm.
+        // The registry refuses a failover to another region without `--accept-data-loss`, so there is nothing to
+        // confirm.
         (Action::Failover(_), Some(_)) => None,
         (_, Some(region)) => Some(format!("the primary of {} would move to region {region}", args.group)),
     };

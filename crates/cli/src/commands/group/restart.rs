@@ -9,10 +9,10 @@ use super::{promote, status, wait};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// Restart a group's PostgreSQL, which applies the settings that wait for a restart
+/// Restart a group's PostgreSQL, and apply the settings that need a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. To lower a limit such as max_connections, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. If a limit such as max_connections is being lowered, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name
@@ -45,7 +45,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     if options.trial.dry_run || options.no_wait {
         let would = format!("PostgreSQL of {group} would be restarted{order}");
         let shown = match options.trial.dry_run {
-            // A dry run's response shows the restart as requested, so fetch the real state.
+            // A dry run's response looks as if the restart had really been requested, so fetch the real state.
             true => wait::fetch(session, &group).await?,
             false => before,
         };

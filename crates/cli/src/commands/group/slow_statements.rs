@@ -16,8 +16,8 @@ const HELP: &str = "Examples:
   reeve group slow-statements vn-1 off
 
 The group's agents write each slow statement to their own log, without its values.
-`reeve tenant activity TENANT` shows a tenant's latest. The agents sample the running statements,
-so they may miss one that is only a little slower than the threshold.";
+`reeve tenant activity TENANT` shows a tenant's latest slow statements. The agents sample the running
+statements, so they may miss a statement that is only a little slower than the threshold.";
 
 /// Log the statements that take longer than a threshold, without their values
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ mod tests {
         for (text, ms) in [("500ms", 500), ("250", 250), ("1.5s", 1_500), ("1h", 3_600_000), ("OFF", 0)] {
             assert_eq!(threshold(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        // In PostgreSQL, 0 means every statement, so it must not silently mean off.
+        // 0 is refused instead of being treated as `off`, because in PostgreSQL 0 means "log every statement".
         for text in ["0", "0s", "99ms", "2h", "slow", ""] {
             assert!(threshold(text).is_err(), "{text}");
         }

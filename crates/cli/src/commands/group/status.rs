@@ -1,4 +1,4 @@
-//! `reeve group get` and `reeve group history`: reads a group and its replication.
+//! `reeve group get` and `reeve group history`: show a group and its replication status.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::session::Session;
 /// because a node without a leader holds a call until the call's deadline.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request with the short `LEADER_TIMEOUT`, unless `--timeout` is given.
+/// Builds a request whose timeout is `--timeout` if given, and otherwise the short `LEADER_TIMEOUT`.
 fn brief<T>(session: &Session, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(session.flags().timeout.unwrap_or(LEADER_TIMEOUT));
@@ -53,8 +53,9 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
         Ok(group) if group.external.is_some() => return session.print(&group),
-        // A group with one member normally has no replication to show. But after a registry restore, it may be
-        // waiting for a standby that the registry no longer knows. Ignore errors: an older registry lacks this call.
+        // A group with one member normally has no replication to show. But after the registry is restored, the group
+        // may be waiting for a standby that the registry no longer knows. Errors are ignored, because an older
+        // registry does not implement this call.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());

@@ -9,10 +9,10 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
 const POLL: Duration = Duration::from_millis(200);
-/// After this time the command prints which agent it waits for.
+/// After this time, the command prints the name of the agent that it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// How long to wait for a former primary to rejoin. A rewind or a clone can take much longer. The command does not
-/// wait for that, because the promotion has already succeeded.
+/// How long to wait for a former primary to rejoin as a standby. Rejoining can take much longer if it needs a rewind
+/// or a clone. The command then stops waiting, because the promotion has already succeeded.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Fetches the group's settings and their current state.
@@ -22,8 +22,8 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
     Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
 }
 
-/// Polls until no member `is_busy`, ignoring agents that are too old to apply settings. In a group with standbys,
-/// prints `done` for each member that finishes.
+/// Polls until `is_busy` is false for every member, ignoring agents that are too old to apply settings. In a group
+/// with standbys, prints the text `done` for each member that finishes.
 pub(super) async fn until_done(
     session: &Session,
     mut config: GroupConfig,
@@ -58,7 +58,8 @@ pub(super) async fn until_done(
     interruptible(session, &group, "config get", polling).await
 }
 
-/// Polls until `pending` reports no remaining work, and prints each new item that it reports.
+/// Polls until `pending` returns `None`. Until then, `pending` describes what the command is waiting for, and each new
+/// description is printed.
 pub(super) async fn for_replication(
     session: &Session,
     group: &str,
@@ -119,7 +120,8 @@ fn is_rejoining(status: &v1::ReplicationStatus, name: &str) -> bool {
     }
 }
 
-/// Ends the wait at `--timeout` or Ctrl-C. `verb` is the command that shows the result later.
+/// Awaits `polling`, but gives up at `--timeout` or Ctrl-C. The error then suggests `reeve group VERB` to see the
+/// result later.
 async fn interruptible<T>(
     session: &Session,
     group: &str,

@@ -1,4 +1,4 @@
-//! The flags of `reeve host invite agent --external`, and the agent's settings that follow from them.
+//! The flags of `reeve host invite agent --external`, and the agent settings that are built from those flags.
 
 use std::path::{Path, PathBuf};
 
@@ -19,22 +19,26 @@ pub struct ExternalArgs {
     /// A server that a provider runs, as postgres://USER@HOST[:PORT], without the password
     #[arg(long, value_name = "URL", conflicts_with_all = ["allow", "port"], help_heading = HEADING)]
     external: Option<String>,
-    /// The account that the agent logs in as, if the URL names none
+    /// The account that the agent logs in as, if the URL has no user
     #[arg(long, value_name = "USER", requires = "external", help_heading = HEADING)]
     account: Option<String>,
-    /// On this machine: the provider's CA certificates; by default the URL's sslrootcert. The invitation has a copy
+    /// The file on this machine with the provider's CA certificates
+    ///
+    /// The default is the URL's sslrootcert. The certificates are copied into the invitation.
     #[arg(long, value_name = "FILE", requires = "external", help_heading = HEADING)]
     server_ca: Option<PathBuf>,
     /// The provider's reader endpoint
     #[arg(long, value_name = "HOST[:PORT]", requires = "external", help_heading = HEADING)]
     reader: Option<String>,
-    /// On the agent's machine: the file with the account's password
+    /// The file on the agent's machine that holds the account's password
     #[arg(long, value_name = "PATH", requires = "external", group = "password", help_heading = HEADING)]
     password_file: Option<String>,
-    /// In the agent's environment: the variable with the account's password
+    /// The variable in the agent's environment that holds the account's password
     #[arg(long, value_name = "NAME", requires = "external", group = "password", help_heading = HEADING)]
     password_env: Option<String>,
-    /// The secret in Vault's key-value engine from which the agent reads the password; the default field is `password`
+    /// The secret in Vault's key-value engine that holds the account's password
+    ///
+    /// The default FIELD is `password`.
     #[arg(
         long,
         value_name = "SECRET[#FIELD]",
@@ -49,27 +53,29 @@ pub struct ExternalArgs {
     /// How the agent logs in to Vault; by default with a token
     #[arg(long, value_name = "METHOD", value_parser = ["token", "approle", "kubernetes"], help_heading = HEADING)]
     vault_auth: Option<String>,
-    /// On the agent's machine: Vault's token, secret id or JWT
+    /// The file on the agent's machine that holds the Vault token, secret id or JWT
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
     vault_secret_file: Option<String>,
     /// AppRole's role id, or the role of the Kubernetes login
     #[arg(long, value_name = "ROLE", help_heading = HEADING)]
     vault_role: Option<String>,
-    /// Where Vault's login method is mounted, if not at its name
+    /// The mount path of Vault's login method; by default the method's name
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
     vault_auth_mount: Option<String>,
     /// Vault's namespace
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     vault_namespace: Option<String>,
-    /// On the agent's machine: a PEM file with the only CAs to trust for Vault
+    /// A PEM file on the agent's machine with the only CAs to trust for Vault
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
     vault_ca_file: Option<String>,
-    /// Accept a server that asks for no password. Tenants are then not isolated; for development only
+    /// Accept a server that asks for no password (for development only)
+    ///
+    /// Tenants on such a server are not isolated from each other.
     #[arg(long, requires = "external", help_heading = HEADING)]
     allow_passwordless: bool,
 }
 
-/// What an invitation says about an external server. The password is not part of it.
+/// The details of an external server that go into an invitation. They do not include the password.
 pub struct ExternalServer {
     /// The table `[external]`, without `ca_file`.
     pub settings: Table,
@@ -79,7 +85,7 @@ pub struct ExternalServer {
 }
 
 impl ExternalArgs {
-    /// `None` for an agent with its own PostgreSQL.
+    /// Builds the external server's details from the flags. Returns `None` for an agent with its own PostgreSQL.
     pub fn server(&self) -> Result<Option<ExternalServer>, Failure> {
         let vault = self.vault()?;
         let Some(url) = &self.external else {
@@ -129,7 +135,7 @@ impl ExternalArgs {
         })
     }
 
-    /// The key of `[external]` that says where the agent finds the password, and its value.
+    /// Returns the key and value of the `[external]` setting from which the agent learns where to find the password.
     fn password_source(&self, vault: Option<Table>) -> Result<(&'static str, Value), Failure> {
         let is_pipe = |path: &str| path == "/dev/stdin" || path.starts_with("/dev/fd/");
         let is_variable = |name: &str| {

@@ -13,7 +13,7 @@ const FORMAT_EXTERNAL: u64 = 2;
 pub struct Invitation {
     /// The format's version.
     reeve_invitation: u64,
-    /// The program's configuration, without paths: the host chooses those.
+    /// The configuration of the node or agent. It has no paths, because the host chooses its own paths.
     pub settings: toml::Table,
     pub role: Role,
 }
@@ -38,7 +38,8 @@ pub enum Role {
         /// Whether the agent is its group's primary. A primary must not rejoin with an empty data directory.
         is_primary: bool,
     },
-    /// An agent of an external group. Its settings say where to find the account's password, but do not contain it.
+    /// An agent of an external group. Its settings name the source of the account's password, but do not contain the
+    /// password.
     ExternalAgent {
         token: String,
         server_ca: String,
@@ -57,7 +58,7 @@ impl Invitation {
         }
     }
 
-    /// Errors never quote the content.
+    /// Parses an invitation. Errors never quote the content, because it holds secrets.
     pub fn parse(bytes: &[u8]) -> Result<Invitation, Failure> {
         let unusable = |why: &str, fix| Failure::usage("the invitation cannot be used", why).fix(fix);
         let again = "create it with `reeve host invite`, and copy all of it";
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_external_agents_invitation_has_a_format_that_release_0_2_refuses() {
+    fn only_invitations_for_external_agents_use_format_2() {
         let own = Role::Agent { token: String::new(), is_primary: false };
         let external = Role::ExternalAgent { token: String::new(), server_ca: String::new() };
         for (role, format) in [(own, 1), (external, 2)] {
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_invitation_is_explained_without_its_content() {
+    fn the_error_for_a_bad_invitation_does_not_quote_its_content() {
         let role = Role::Node { root_key: "secret".into(), token: "secret".into() };
         let text = Invitation::new(toml::toml! { cluster = "hospital" }, role).text().unwrap();
         let saved_on_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));

@@ -25,7 +25,8 @@ use crate::session::{Session, duration};
 
 /// How long to wait for a response from a cluster that may not exist yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a standby's invitation waits for the first report of a new primary.
+/// When a standby is invited, how long the command waits for a new group's primary to report that PostgreSQL has
+/// started.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -36,7 +37,9 @@ pub enum Invite {
         after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  reeve host invite node 10.0.0.12 --dir hospital --http 10.0.0.12:7403 --out n2.invitation"
     )]
     Node(NodeArgs),
-    /// Invite an agent: a new group's primary, a standby of an existing group, or one for an external server
+    /// Invite an agent
+    ///
+    /// The agent becomes a new group's primary, a standby of an existing group, or an agent for an external server.
     #[command(
         after_help = "Examples:\n  reeve host invite agent db1.example --region vn --group vn-1 --allow 10.0.0.0/8 \\\n    | ssh db1.example sudo reeve host join\n  reeve host invite agent 10.0.1.12 --name db2 --region vn --group vn-1 --allow 10.0.0.0/8 --out db2.invitation\n  reeve host invite agent ops1.example --region vn --group rds-1 --external postgres://admin@db.example:5432 \\\n    --server-ca provider.pem --password-file /etc/reeve/db-password | ssh ops1.example sudo reeve host join"
     )]
@@ -48,10 +51,14 @@ pub struct NodeArgs {
     /// The folder that `reeve cluster init` wrote, or any folder with the cluster's root.key
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Its port for clients and agents; the first node keeps the port given to `cluster init`
+    /// The node's port for clients and agents
+    ///
+    /// The first node keeps the port that was given to `cluster init`.
     #[arg(long, default_value_t = 7400, value_parser = value_parser!(u16).range(1..))]
     port: u16,
-    /// Its port for other nodes; the first node keeps the port given to `cluster init`
+    /// The node's port for other nodes
+    ///
+    /// The first node keeps the port that was given to `cluster init`.
     #[arg(long, default_value_t = 7401, value_parser = value_parser!(u16).range(1..), value_name = "PORT")]
     peer_port: u16,
     #[command(flatten)]
@@ -66,10 +73,14 @@ pub struct AgentArgs {
     /// The region that the host is in
     #[arg(long)]
     region: String,
-    /// Its group, by default one named like the agent. A group's first agent is its primary; an external group's later agents are spares
+    /// The agent's group; by default a group with the same name as the agent
+    ///
+    /// A group's first agent is its primary. In an external group, later agents are spares.
     #[arg(long)]
     group: Option<String>,
-    /// Where clients may connect from, for tenants without their own allowlist. The same for all members of a group
+    /// The networks from which clients may connect
+    ///
+    /// This applies to tenants without their own allowlist. Use the same value for all members of a group.
     #[arg(long, required_unless_present = "external", value_delimiter = ',', value_parser = cidr, value_name = "CIDRS")]
     allow: Vec<Cidr>,
     /// PostgreSQL's port
@@ -86,16 +97,20 @@ struct CommonArgs {
     /// The name or IP address at which others reach the host
     #[arg(value_parser = host)]
     host: String,
-    /// The address to listen on; by default HOST if that is an IP address, otherwise all
+    /// The address to listen on
+    ///
+    /// The default is HOST if HOST is an IP address, and otherwise all addresses.
     #[arg(long, value_name = "IP")]
     bind: Option<IpAddr>,
-    /// Where it serves probes and metrics; by default 127.0.0.1, port 7403 for a node and 7413 for an agent
+    /// The address on which the host serves probes and metrics
+    ///
+    /// The default is 127.0.0.1:7403 for a node, and 127.0.0.1:7413 for an agent.
     #[arg(long, value_name = "IP:PORT")]
     http: Option<SocketAddr>,
-    /// How long its token can be used; at most 24h
+    /// How long the invitation's join token is valid; at most 24h
     #[arg(long, value_parser = duration, default_value = "10m", value_name = "TIME")]
     ttl: Duration,
-    /// Write it to this file instead of standard output
+    /// Write the invitation to this file instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -164,7 +179,9 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
         if pending["cluster_id"] != cluster.cluster_id.as_str() {
             let what = format!("{} is not the folder of cluster {}", args.dir.display(), cluster.cluster);
             let failure = Failure::usage(what, "the context names another cluster");
-            return Err(failure.fix("choose the right one with --dir or --context"));
+            return Err(
+                failure.fix("choose the right folder with --dir, or the right cluster with --context")
+            );
         }
         // The cluster exists now, so wipe bootstrap.json.
         // Using it again would create a second cluster with the same id.
@@ -315,7 +332,7 @@ async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failu
 
 /// The name of the group's primary, or `None` if `invited` will be the group's first primary.
 ///
-/// A standby cannot join until the primary has started PostgreSQL once, so this waits for that.
+/// This function waits until the primary has started PostgreSQL at least once, because a standby cannot join earlier.
 async fn primary(group: &str, invited: &str, session: &Session) -> Result<Option<String>, Failure> {
     let began = Instant::now();
     loop {

@@ -58,7 +58,7 @@ enum Verb {
     },
 }
 
-/// The options of the commands that agents carry out.
+/// Options shared by the `group` commands that wait for the agents to apply a change.
 #[derive(Debug, Args)]
 pub(super) struct Options {
     /// The reason, in one line, for the audit log
@@ -120,8 +120,8 @@ async fn update(
     verdict(&config)
 }
 
-/// Removes the setting's position in the request (`set[0].name`) from an error, whose message already names the
-/// setting.
+/// Removes a prefix such as `set[0].name` from an error. The prefix is the setting's position in the request, and is
+/// not needed because the message already names the setting.
 fn without_position(mut failure: Failure) -> Failure {
     if let Some(("set" | "unset", rest)) = failure.what.split_once('[')
         && let Some((_, message)) = rest.split_once(": ")
@@ -133,7 +133,8 @@ fn without_position(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Fails if a setting that was just set is not in effect, and a restart would not apply it either.
+/// Fails if a setting that was just set is rejected, overridden or unsupported on a member. A setting that only needs
+/// a restart is not a failure.
 fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     let group = &config.group;
     for (member, setting) in config.rows().filter(|(_, setting)| setting.wanted.is_some()) {
@@ -143,7 +144,7 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
         return Err(match setting.state {
             State::Applied | State::PendingRestart | State::Waiting | State::Unknown => continue,
             State::Rejected => failure(Exit::RolledBack, &setting.message).fix(format!(
-                "the previous value stays in effect; set another one, or run `reeve group config unset {group} {name}`"
+                "the previous value stays in effect; set another value, or run `reeve group config unset {group} {name}`"
             )),
             State::Overridden => failure(Exit::Conflict, &setting.message),
             State::Unsupported => failure(Exit::Conflict, "its agent is too old to apply settings")
@@ -153,7 +154,7 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Parses `KEY=VALUE`, or the same in the syntax of postgresql.conf: `work_mem = '32MB'`.
+/// Parses `KEY=VALUE`. Also accepts the syntax of postgresql.conf, such as `work_mem = '32MB'`.
 fn assignment(text: &str) -> Result<v1::PostgresSetting, String> {
     let (name, value) = text.split_once('=').ok_or("write KEY=VALUE, such as work_mem=32MB")?;
     let name = setting_name(name.trim()).map_err(|error| error.to_string())?;

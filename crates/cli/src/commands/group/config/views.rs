@@ -10,7 +10,7 @@ use crate::output::{Page, Show, ago_ms, col, table};
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupConfig {
     pub group: String,
-    /// What was set with `group config set`.
+    /// The values that were set with `group config set`, by setting name.
     pub settings: BTreeMap<String, String>,
     pub members: Vec<Member>,
 }
@@ -120,8 +120,9 @@ impl Member {
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
-            // A setting that is absent from the configuration may have been unset by the latest change. So for such a
-            // setting, the member's report is current only if it covers the latest revision.
+            // The member's report is current if it covers the revision that last changed the setting. That revision
+            // is unknown for a setting that is absent from the configuration. The latest change may have unset the
+            // setting, so use the latest revision.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,

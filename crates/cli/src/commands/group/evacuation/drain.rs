@@ -1,4 +1,4 @@
-//! `reeve group drain`: moves all tenants of a group, and reports each one's pause.
+//! `reeve group drain`: moves all tenants of a group, and reports how long each tenant was paused.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,12 @@ use crate::wait::WaitArgs;
 /// Move all tenants of a group to other groups, one after the other
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3 --max-pause 5s\n\nEach tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed. New tenants are still placed on the group unless it is cordoned."
+    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3 --max-pause 5s\n\nEach tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run the command again to retry tenants that failed. New tenants are still placed on the group unless it is cordoned."
 )]
 pub struct Drain {
     /// The group's name
     group: String,
-    /// A group or a region; by default the group's own region
+    /// The target group or region; by default the drained group's own region
     #[arg(long, value_name = "GROUP|REGION")]
     to: Option<String>,
     #[command(flatten)]

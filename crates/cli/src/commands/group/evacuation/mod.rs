@@ -33,10 +33,12 @@ pub struct Progress {
     group: String,
 }
 
-/// Stop a group's drain, upgrade or recovery; tenants that have started continue
+/// Stop a group's drain, upgrade or recovery
+///
+/// Tenants that are already being moved or restored are not stopped.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group cancel vn-1\n\nThe restore of a whole server is undone, until the target's server has been replaced. After that the recovery cannot be cancelled."
+    after_help = "Examples:\n  reeve group cancel vn-1\n\nIf a recovery is restoring a whole server, cancelling it undoes the restore. Once the target's server has been replaced, the recovery can no longer be cancelled."
 )]
 pub struct Cancel {
     /// The group that is drained, upgraded or recovered
@@ -69,7 +71,8 @@ async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
     Ok(response.into_inner().evacuation.unwrap_or_default())
 }
 
-/// The status of these tenants' moves, by tenant id. An operation that has expired or cannot be read is left out.
+/// Fetches the status of these tenants' moves, by tenant id. A move is left out if its operation has expired or cannot
+/// be read.
 async fn moves(
     session: &Session,
     tenants: impl Iterator<Item = &EvacuatedTenant>,
@@ -196,7 +199,8 @@ impl RunningMoves {
     }
 }
 
-/// Why the tenant was not moved, or the differences that were accepted.
+/// Returns why the tenant was not moved. For a tenant that was moved, returns any accepted differences between the
+/// copy and its source.
 fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
         (State::Refused, _) | (_, "") => tenant.error.clone(),
@@ -236,7 +240,7 @@ struct View {
     /// Empty while the evacuation runs.
     end_time: String,
     per_tenant_reason: String,
-    /// Only for an upgrade.
+    /// Empty unless the evacuation is an upgrade.
     checks: Vec<CheckView>,
     tenants: Vec<TenantView>,
 }
@@ -264,7 +268,7 @@ struct TenantView {
     /// Set once the move has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     move_status: Option<MoveStatus>,
-    /// Only in a dry run.
+    /// Set only in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Plan>,
 }
@@ -289,7 +293,7 @@ impl From<Evacuation> for View {
 }
 
 impl View {
-    /// `moves` and `plans` are by tenant id.
+    /// The keys of `moves` and `plans` are tenant ids.
     fn new(
         from: Evacuation,
         moves: &BTreeMap<String, v1::MoveStatus>,

@@ -1,4 +1,4 @@
-//! `reeve group recover`: restores the tenants of a lost group on another one, and reports how much each lost.
+//! `reeve group recover`: restores a lost group's tenants on another group, and reports how much data each tenant lost.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,21 +18,23 @@ use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, w
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
-/// Restore a lost group's tenants on another group, when none of its members survives
+/// Restore a group's tenants on another group, after all its members were lost
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group fence vn-1 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --time 2026-03-01T14:30:05+07:00\n  reeve group recover vn-1 --to vn-3 --tenants cho-ray,bach-mai --from-backups\n\nThe lost group must be fenced. An empty target without standbys takes over the whole server, which pgBackRest restores; any other loads one tenant at a time. Tenants keep their ids and passwords. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed."
+    after_help = "Examples:\n  reeve group fence vn-1 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --time 2026-03-01T14:30:05+07:00\n  reeve group recover vn-1 --to vn-3 --tenants cho-ray,bach-mai --from-backups\n\nThe lost group must be fenced. If the target group is empty and has no standbys, pgBackRest restores the whole server there. Otherwise the tenants are loaded one at a time. Tenants keep their ids and passwords. The registry does the work, and continues if this command exits. Run the command again to retry tenants that failed."
 )]
 pub struct Recover {
     /// The lost group
     group: String,
-    /// The group that takes its tenants
+    /// The group on which the tenants are restored
     #[arg(long, value_name = "GROUP")]
     to: String,
     /// Only these tenants, in this order
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
-    /// Restore to this time, such as '10m ago'; by default, and with `latest`, to the end of the WAL archive
+    /// Restore to this time, such as '10m ago'
+    ///
+    /// The default, `latest`, is the end of the WAL archive.
     #[arg(long, conflicts_with = "from_backups", value_name = "TIME")]
     time: Option<TimeArg>,
     /// Load each tenant by itself, even if the whole server could be restored
@@ -56,7 +58,8 @@ pub struct Recover {
 struct Report {
     group: String,
     to: String,
-    /// When a member of the lost group last reported. Empty if the registry's leader has changed since.
+    /// The time of the last report from any member of the lost group. Empty if the registry's leader has changed since
+    /// that report.
     last_seen: String,
     tenants: Vec<Outcome>,
 }
@@ -70,7 +73,8 @@ struct Outcome {
     operation: String,
     /// The recovered tenant has everything that was committed by this time.
     data_time: String,
-    /// The time from `data_time` to the report's `last_seen`, or to the start of the recovery if that is unknown.
+    /// The longest period whose writes may be lost. It runs from `data_time` to `Report::last_seen`, or to the start
+    /// of the recovery if `last_seen` is unknown.
     lost_ms_at_most: Option<u64>,
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -159,8 +163,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
 
 /// Whether a group is fenced and none of its agents reports. False if the group cannot be fetched.
 ///
-/// An agent may have stopped only a moment ago. So this waits until an agent reports, or until all agents have been
-/// silent for `AGENT_SILENT_MS`.
+/// A recent report does not prove that an agent is alive, because the agent may have stopped a moment later. So this
+/// function waits until an agent reports again, or until all agents have been silent for `AGENT_SILENT_MS`.
 pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
     let mut before = Duration::ZERO;
     while let Ok(group) = get(session, group).await

@@ -15,21 +15,21 @@ use crate::failure::{Failure, refused};
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
-/// Move a group's tenants to a group with a newer PostgreSQL, after checks and a trial load of each
+/// Move a group's tenants to a group with a newer PostgreSQL, after a trial load
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nIt compares extensions, collation versions and pgBackRest, cordons the group, and loads a copy of each tenant on the target. If all pass, one tenant moves, and then the others in waves; a failure stops it. --accept-differences needs exactly one --tenant. Each tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant."
+    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nThe upgrade first compares the two groups' extensions, collation versions and pgBackRest. It then cordons the old group, and loads a trial copy of each tenant on the target. If every trial passes, one tenant moves first, and the others follow in waves. A failure stops the upgrade. --accept-differences needs exactly one --tenant. Each tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant to the old group."
 )]
 pub struct Upgrade {
     /// The group's name
     group: String,
-    /// A group with the same or a newer major version
+    /// The target group, with the same or a newer major version of PostgreSQL
     #[arg(long, value_name = "GROUP")]
     to: String,
-    /// Only this tenant; may be repeated, and sets the order
+    /// Move only this tenant; repeat the option to move several, in the order given
     #[arg(long = "tenant", value_name = "TENANT")]
     tenants: Vec<String>,
-    /// How many tenants move at once after the first
+    /// How many tenants move at the same time, after the first tenant has moved
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
     wave_size: u32,
     /// Stop after the trial loads, which do not pause any tenant
@@ -84,7 +84,7 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, view)?;
     let is_trial = |tenant: &v1::EvacuatedTenant| tenant.method() == v1::evacuated_tenant::Method::Trial;
     let what = match upgrade.tenants.iter().any(is_trial) {
-        true => format!("did not pass their trial on {}, and none was moved", args.to),
+        true => format!("did not pass their trial on {}, and no tenant was moved", args.to),
         false => format!("stay on {}", args.group),
     };
     evacuation::verdict(&upgrade, &what)?;

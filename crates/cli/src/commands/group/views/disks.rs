@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, ago_ms, bytes, col, plain, rough, table};
 
-/// A group, and its disks if the registry knows them.
+/// A group's output, with the usage of its disks if the registry has that data.
 #[derive(Debug, Serialize)]
 pub struct WithDisks<T> {
     #[serde(flatten)]

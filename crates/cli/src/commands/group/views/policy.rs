@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use crate::output::{Page, ago_ms};
 
-/// Each field is left out while it has its default.
+/// A group's policy. Fields that have their default value are left out of the output.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupPolicy {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, String>,
-    /// If all members are in one zone, that zone.
+    /// The zone that holds all members. Empty if there is no such zone.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub only_zone: String,
     /// A member with priority 0 is never promoted.

@@ -9,7 +9,8 @@ use crate::output::{
     Page, Show, ago_ms, bytes, col, lines, pairs, plain, spare, table, time, to_the_second, took,
 };
 
-/// A group, with its replication if it has standbys and the registry's leader answered.
+/// A group and its replication status. The status is present if the group has standbys and the registry's leader
+/// answered.
 #[derive(Debug, Serialize)]
 pub struct GroupDetail {
     #[serde(flatten)]
@@ -28,8 +29,8 @@ pub struct Replication {
     /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The configured length of the primary's lease. An election waits for `lease_in_force_ms` instead, which can still
-    /// be the previous length just after a change.
+    /// The configured length of the primary's lease. An election waits for `lease_in_force_ms`, not for this value.
+    /// Just after the length is changed, `lease_in_force_ms` can still be the previous length.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.
@@ -95,7 +96,8 @@ impl From<&v1::ReplicationStatus> for Replication {
     }
 }
 
-/// Substitutes the default for 0, because a registry of release 0.1 sends no lease.
+/// Returns the default lease length if `ms` is 0. A registry of release 0.1 does not send the length, so the field is
+/// 0.
 fn or_default_lease(ms: u64) -> u64 {
     if ms == 0 { LEASE_MS } else { ms }
 }
@@ -115,7 +117,8 @@ fn problem(status: &v1::ReplicationStatus) -> String {
 }
 
 impl MemberReplication {
-    /// `has_reference` is true if a primary reports the position that lags are measured against.
+    /// Lag is measured against the primary's WAL position. `has_reference` is true if a primary is reporting that
+    /// position.
     fn new(member: &v1::MemberReplication, has_reference: bool) -> MemberReplication {
         MemberReplication {
             name: member.name.clone(),
@@ -166,7 +169,7 @@ impl MemberReplication {
         }
     }
 
-    /// Formats the replay lag, or else the receive lag, which is all that a registry of release 0.1 reports.
+    /// Formats the replay lag. Falls back to the receive lag, because a registry of release 0.1 reports no replay lag.
     fn replay_lag(&self) -> String {
         match (self.replay_lag_bytes, self.replay_lag_ms) {
             (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
@@ -179,7 +182,7 @@ impl MemberReplication {
         let name = &self.name;
         let error = (!self.error.is_empty()).then(|| format!("{name}: {}", self.error));
         let slot = self.slot_lost.then(|| {
-            format!("The primary has removed WAL that {name} needs. To clone it again, run: reeve group reinit {group} {name}")
+            format!("The primary has removed WAL that {name} needs. To clone the standby again, run: reeve group reinit {group} {name}")
         });
         let diverged = self.diverged.as_ref().map(|wal| {
             let commits = match wal.commits {
@@ -201,7 +204,7 @@ impl MemberReplication {
 }
 
 impl Replication {
-    /// Whether the member that was last the primary no longer works as one.
+    /// Whether the group has no working primary.
     pub fn lacks_primary(&self) -> bool {
         !self.has_primary || self.members.iter().all(|member| member.role != "primary")
     }
@@ -214,7 +217,8 @@ impl Replication {
             && self.members.iter().all(is_quiet)
     }
 
-    /// A table for choosing the standby to promote: each one's lag, and when it last received WAL.
+    /// A table that helps the user choose a standby to promote. It shows each standby's lag, and when the standby last
+    /// received WAL.
     pub fn candidates(&self, primary: &str) -> Page {
         let row = |member: &MemberReplication| {
             let last_wal = member.last_wal_ms.map(|ms| format!("{:.1} s ago", ms as f64 / 1000.0));

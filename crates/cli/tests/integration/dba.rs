@@ -1,4 +1,4 @@
-//! A DBA's tools: psql as superuser on the host, and the log of slow statements.
+//! Tests two tools for DBAs: running psql as superuser on the host, and the log of slow statements.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::migrations::fixture::{Channel, PATIENT};
 /// A value that only the tenant may see.
 const VALUE: &str = "Nguyen-Thi-Canary";
 
-/// `reeve-agent psql`, as sudo would start it for ann.
+/// Builds a `reeve-agent psql` command that looks as if the user `ann` had started it with sudo.
 fn psql(agent: &Agent, arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(Binaries::find()?.agent);
     command
@@ -107,8 +107,8 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     .await?;
     app.expect("isolation scan hue", 0, &[])?;
 
-    // The restarted agent has ended the old agent's sessions, but not this one.
-    // After `\connect`, statements are still attributed to ann.
+    // When the agent restarted, it ended the sessions of its previous process. The psql session must still be open.
+    // After `\connect`, the audit log must still attribute statements to `ann`.
     input.write_all(b"SELECT 'alive';\n\\connect postgres\nSHOW work_mem;\n").await?;
     drop(input);
     ensure!(lines.next_line().await?.as_deref() == Some("alive"));
@@ -194,7 +194,8 @@ fn ensure_without_value(found: &Value) {
     assert!(!found.to_string().contains(VALUE), "{found}");
 }
 
-/// Turns the log on, runs a slow and a quick statement as the tenant `hue`, and checks what is shown and logged.
+/// Turns the slow-statement log on, and runs a slow and a quick statement as the tenant `hue`. Then checks the output
+/// of `tenant activity` and the agent's log.
 async fn check_slow_log(app: &Channel<'_>, group: &str, agent: &Agent) -> Result<()> {
     let activity = "tenant activity hue";
     app.expect(&format!("group slow-statements {group} 200ms"), 0, &["statements over 200 ms"])?;

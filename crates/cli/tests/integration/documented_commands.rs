@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use clap::error::ErrorKind;
 use regex::Regex;
 
-/// `reeve` and its arguments, up to the first unquoted shell operator or comment.
+/// Matches `reeve` and its arguments, up to the first unquoted shell operator or comment.
 const COMMAND: &str = r#"(?:^|[ (])(reeve [a-z-](?:'[^']*'|"[^"]*"|[^'"|;&)<>#\[])*)"#;
 
 fn pages(folder: &Path) -> Result<Vec<PathBuf>> {
@@ -40,9 +40,9 @@ fn shell_code(page: &str) -> Vec<(&str, bool)> {
     found
 }
 
-/// The parser's errors for the commands of a page.
+/// Parses every `reeve` command on a page, and returns the parser's errors.
 fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<String>> {
-    // After `-n` and `-u`, `reeve` is a Kubernetes namespace or a user.
+    // In `-n reeve` and `-u reeve`, the word names a Kubernetes namespace or a user, and does not start a command.
     let page = page.replace("\\\n", " ").replace("-n reeve ", "").replace("-u reeve ", "");
     let mut errors = Vec::new();
     for (code, is_in_block) in shell_code(&page) {
@@ -52,7 +52,8 @@ fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<St
             let Err(error) = cli.try_get_matches_from_mut(words) else {
                 continue;
             };
-            // A sentence may name a command or a flag without its arguments.
+            // Inline code may omit arguments, so it fails only for an unknown command or flag. A command in a code
+            // block must be complete.
             let is_unknown =
                 matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand);
             if is_unknown || (is_in_block && error.use_stderr()) {

@@ -1,4 +1,4 @@
-//! `reeve explain` knows every reason that an operation can show.
+//! Checks that `reeve explain` has an explanation for every error code that an operation can report.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ fn explain(reason: &str) -> Result<Option<Value>> {
     }
 }
 
-/// The source below a folder, without its tests.
+/// Concatenates the Rust source code in `dir` and its subfolders, leaving out the tests.
 fn source(dir: &Path) -> Result<String> {
     let mut text = String::new();
     for entry in fs::read_dir(dir)? {

@@ -1,4 +1,4 @@
-//! A command that writes a file replaces only what the same command wrote, in this release or the last.
+//! A command overwrites an existing file only if the same command wrote that file, in this release or the previous one.
 
 use std::fs;
 use std::process::Command;
@@ -32,7 +32,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         Ok((ran.status.code(), String::from_utf8(ran.stderr)?))
     };
 
-    // Each case is a command, a file that it writes, and whether it may replace a file that it wrote earlier.
+    // Each case lists a command, an output file, and whether the command may replace its own earlier output.
     for (command, file, replaces) in [
         ("audit export DIR/f", "f", true),
         ("debug bundle DIR/f", "f", true),
@@ -63,14 +63,15 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
             fs::write(&path, "")?;
             for attempt in ["first", "second"] {
                 let (code, output) = run(&words)?;
-                // A fleet without tenants does not pass the isolation test, which writes its report all the same.
+                // `isolation test` fails because this fleet has no tenants, but it still writes its report.
                 let is_done = code == Some(0) || output.contains("nothing was checked");
                 ensure!(is_done && fs::metadata(&path)?.len() > 0, "{command}, {attempt}: {output}");
             }
         }
     }
 
-    // The refusals did not use up the token, and an existing copy of the cluster's root certificate is accepted.
+    // The refused enrollments above did not use up the token, so `cluster enroll` must succeed now. It must also
+    // accept an existing `root.crt` that holds the cluster's own root certificate.
     let dir = tempfile::tempdir()?;
     fs::copy(fleet.admin_files().ca, dir.path().join("root.crt"))?;
     fs::write(dir.path().join("audit.jsonl.part"), FOREIGN)?;

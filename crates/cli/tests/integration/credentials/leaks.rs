@@ -20,11 +20,12 @@ use crate::fixtures::leak_scan::{
     CapturedOutput, Secrets, files, is_guarded, number, unpacked, ways, written,
 };
 
-/// Logs everything, except that `h2` stays at `debug`. At `trace`, `h2` would log a hundred more lines per frame,
-/// none with more of the frame's content, and the logs would be too large to search.
+/// A log filter that enables `trace` everywhere except in `h2`. At `trace`, `h2` would log a hundred more lines per
+/// frame, which would make the logs too large to search. The extra lines show no more of a frame's content.
 const LOUD: &str = "trace,h2=debug";
 
-/// Wraps the registry in a script that copies the bootstrap file to `kept` before the first node wipes it.
+/// Wraps the registry binary in a script that first copies the bootstrap file to `kept`. The test needs the copy
+/// because the first node wipes the original.
 fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     let found = Binaries::find()?;
     let text = format!(
@@ -39,7 +40,7 @@ fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     Ok(Binaries { registry: script, ..found })
 }
 
-/// Returns the arguments and environment of each of the fleet's processes, and checks that none can dump core.
+/// Returns the arguments and environment of each of the fleet's processes, and checks that core dumps are off.
 fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
     let mut captured = Vec::new();
     let mut ours = Vec::new();
@@ -54,7 +55,7 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
         }
         let limits = fs::read_to_string(path.join("limits"))?;
         let core = limits.lines().find(|line| line.starts_with("Max core file size"));
-        let core = core.context("no such limit")?;
+        let core = core.context("the process's limits do not include the core file size")?;
         ensure!(
             core.split_whitespace().filter(|word| *word == "0").count() == 2,
             "{line} may dump core: {core}"
@@ -77,7 +78,7 @@ async fn page(address: &str) -> Result<CapturedOutput> {
     Ok(CapturedOutput { whence: format!("metrics of {address}"), bytes })
 }
 
-/// Fetches the tenant's current password as a service, and adds it to `secrets`.
+/// Uses the service's client to fetch the tenant's current password, and adds the password to `secrets`.
 async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Result<()> {
     let tenant = tenants::wait_resolved(service, domain).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
@@ -102,7 +103,8 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
     secrets.add(format!("wrong password {domain} v{}", given.version), wrong.as_bytes(), &[])
 }
 
-/// Adds every private key on the fleet's disk to `secrets`, and checks that only its owner can read its file.
+/// Adds every private key on the fleet's disk to `secrets`, and checks that each key file is readable only by its
+/// owner.
 fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     let mut known = 0;
     for path in files(dir)? {
@@ -126,7 +128,7 @@ fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     secrets.add("the root key", &root, &["/root.key"])
 }
 
-/// Adds the join tokens of nodes and agents to `secrets`. Each may appear only in its own token file.
+/// Adds the join tokens of nodes and agents to `secrets`. A token may appear only in its own file.
 fn tokens(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     let mut known = 0;
     for path in files(dir)?.iter().filter(|path| path.ends_with("token")) {
@@ -170,7 +172,8 @@ async fn no_secret_appears_outside_its_own_file() -> Result<()> {
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755))?;
     let dir = home.path().join("fleet");
     log_as_a_service(&home.path().join("service.log"))?;
-    // This folder is for the wrapper script and the copied bootstrap file. It allows executables, and is not searched.
+    // This folder holds the wrapper script and the copied bootstrap file. It is under `target/`, where scripts can be
+    // executed. The test does not search it for secrets.
     let aside = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let founded_on = aside.path().join("bootstrap.json");
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");

@@ -1,4 +1,4 @@
-//! Personal and read-only logins, and `reeve query`, against real PostgreSQL.
+//! Tests personal logins, read-only logins and `reeve query` against real PostgreSQL.
 
 use std::process::Stdio;
 
@@ -31,7 +31,7 @@ CREATE OR REPLACE FUNCTION admitted() RETURNS bigint LANGUAGE sql SECURITY DEFIN
 async fn a_login_belongs_to_one_principal_and_has_only_the_requested_access() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
-    // This login expires while the next case runs.
+    // This login lasts 25 seconds, so it expires while `only_reads` runs.
     let short = Login::reader_for(fleet.api(), "vinh", 25).await?;
     let mut expiring = short.session(fleet.postgres(GROUP)?).await?;
     only_reads(&app).await.context("read-only")?;
@@ -55,7 +55,8 @@ async fn a_login_survives_a_failover_and_revocation_ends_its_session_on_a_standb
     let standby = standby.context("no standby")?.postgres();
 
     let mut session = other.session(standby).await?;
-    // With replay paused, the standby still has the revoked role, so only the standby's agent can end the session.
+    // Pause WAL replay, so that the revocation on the primary does not reach the standby. The session can then be
+    // ended only by the standby's own agent.
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     app.expect(&format!("db-login revoke {}", other.record.id), 0, &[])?;
     is_ended(&mut session).await?;
@@ -142,7 +143,8 @@ impl Login {
     }
 }
 
-/// Runs SQL. Returns the first value, "ok" if there is no row, the SQLSTATE of an error, or "closed".
+/// Runs SQL and returns the first value, or "ok" if there is no row. Returns the SQLSTATE if the statement fails, and
+/// "closed" if the connection fails.
 pub(crate) async fn ask(session: &mut PgConnection, sql: &str) -> String {
     match sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(session).await {
         Ok(rows) => rows.first().map_or("ok".to_owned(), |row| row.get_unchecked(0)),
@@ -158,7 +160,8 @@ async fn is_ended(session: &mut PgConnection) -> Result<()> {
     }
 }
 
-/// Runs a command whose last arguments hold spaces. Returns its exit code, its output and its messages.
+/// Runs `reeve` with `words`, followed by the arguments in `last`, which may contain spaces. Returns the exit code,
+/// stdout and stderr.
 fn reeve(app: &Hospitals<'_>, words: &str, last: &[&str]) -> Result<(Option<i32>, String, String)> {
     let ran = app.admin.command(words).args(last).stdin(Stdio::null()).output()?;
     let (out, err) = (String::from_utf8(ran.stdout)?, String::from_utf8(ran.stderr)?);
@@ -221,7 +224,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
         wrong.extend((found != expected).then(|| format!("{sql}: {found}, expected {expected}")));
     }
     ensure!(wrong.is_empty(), "{wrong:#?}");
-    // The login has just changed its own password. The agent restores the original one.
+    // The last statement changed the login's password. Wait until the agent has restored the original password.
     reader.session(postgres).await?;
     ensure!(
         ask(&mut writing, "UPDATE lab.result SET id = id RETURNING session_user").await == writer.record.role
@@ -325,7 +328,7 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     app.expect("db-login ls", 0, &["no open logins"]).map(drop)
 }
 
-/// Expects that the operator has already requested an hour of access to `vinh`.
+/// Checks the approval of an access request. The operator must already have requested an hour of access to `vinh`.
 async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
     ensure!(Login::reader_for(operator, "vinh", 90_000).await.is_err());
     let listed = app.admin.json("approval ls", 0)?;
@@ -384,6 +387,6 @@ async fn ends(app: &Hospitals<'_>) -> Result<()> {
 
     let mut session = service.session(postgres).await?;
     app.expect("principal revoke svc/reports --confirm svc/reports", 0, &[])?;
-    is_ended(&mut session).await.context("a revoked owner")?;
+    is_ended(&mut session).await.context("after the login's owner was revoked")?;
     service.is_dropped(postgres).await
 }

@@ -1,4 +1,5 @@
-//! A JDBC program uses one URL of `reeve pool` through a rotation, failovers and a move.
+//! A JDBC program connects through `reeve pool`. The same URL keeps working during a password rotation, failovers and
+//! a tenant move.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -54,7 +55,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     pod.next_write().await.context("after PgBouncer was killed")?;
     pool.kill().await?;
     pod.wait_listening(false).await.context("PgBouncer outlived the pool")?;
-    // A restarted pool has already enrolled, so it works after its enrollment token is revoked.
+    // The pool enrolled at its first start, so it can restart even after its enrollment token is revoked.
     app.expect("enrollment-token ls", 0, &["svc/java", "active"])?;
     app.expect(&format!("enrollment-token revoke {}", pod.token), 0, &["keep their access"])?;
     let mut pool =
@@ -102,8 +103,10 @@ impl Pod<'_> {
         Ok(pool)
     }
 
-    /// Rotates the password, and checks that no write fails. The rotation's grace period is longer than the command's
-    /// timeout, so the command succeeds only if the pool acknowledges the new password.
+    /// Rotates the password, and checks that no write fails.
+    ///
+    /// A rotation waits until every client acknowledges the new password, or until a grace period expires. The command
+    /// would time out before the grace period expires, so its success shows that the pool acknowledged.
     async fn rotate(&self, app: &Channel<'_>, next_login: &str) -> Result<()> {
         let errors = self.lines("error ")?;
         app.expect("secret rotate cho-ray", 0, &[])?;

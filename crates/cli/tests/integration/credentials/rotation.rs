@@ -1,4 +1,4 @@
-//! `reeve secret`: manual, emergency and scheduled rotation, and the age and holders of credentials.
+//! Tests `reeve secret`: manual, emergency and scheduled rotation, and the report of each credential's age and clients.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn write(service: &Service, domain: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manual_rotation_reaches_the_credentials_holders() -> Result<()> {
+async fn clients_receive_the_new_credential_after_a_manual_rotation() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     onboard(&fleet, "cho-ray").await?;

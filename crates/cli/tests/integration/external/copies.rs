@@ -7,7 +7,8 @@ use super::life_cycle::{NO_CONNECT, expect_names, is_ended, is_refused, kept_log
 use super::{Channel, External, GROUP, OWN_GROUP, Options, PATIENT};
 use crate::backups::fixture::Failpoints;
 
-/// Objects whose change of owner PostgreSQL checks more strictly than a table's.
+/// Creates objects other than tables. PostgreSQL checks privileges more strictly when such an object changes its owner
+/// than when a table does.
 const MORE_OBJECTS: &str = "CREATE SCHEMA lab; CREATE TYPE lab.unit AS ENUM ('mg'); \
     CREATE FUNCTION lab.one() RETURNS int LANGUAGE sql RETURN 1; CREATE VIEW lab.names AS SELECT name FROM patient;";
 
@@ -20,7 +21,7 @@ async fn a_tenant_is_backed_up_restored_masked_exported_and_imported() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_moves_in_both_directions_and_back() -> Result<()> {
+async fn a_tenant_moves_from_and_to_an_external_group_and_each_move_can_be_undone() -> Result<()> {
     moves(false).await
 }
 
@@ -35,7 +36,7 @@ async fn copies_and_moves_also_work_with_a_superuser_account() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
+async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
     let options = Options { own_group: true, replication: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = Channel::new(&external.fleet, "app", &[("1_init.sql", PATIENT)]).await?;
@@ -83,7 +84,7 @@ async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
 
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
-    // A scheduled backup would change what `--backup latest` means.
+    // Turn scheduled backups off, so that `--backup latest` always selects the backup that this test creates.
     app.expect("backup policy --every off", 0, &[])?;
     app.push(&[("2_view.sql", "CREATE MATERIALIZED VIEW stale AS TABLE patient;")])?;
     app.expect("tenant migrate hue --to 2", 0, &[])?;
@@ -135,7 +136,8 @@ async fn moves(superuser: bool) -> Result<()> {
     write(&app, "hue", "An").await?;
     let (login, id) = (kept_login(&app, "hue").await?, external.id("hue")?);
 
-    // The move freezes the tenant, which ends its sessions. If CONNECT is granted again meanwhile, the move fails.
+    // The move freezes the tenant by revoking CONNECT and ending its sessions. The move must fail if CONNECT is
+    // granted again during the freeze.
     let mut session = login.connect().await?;
     failpoints.set("load_database forward before")?;
     let moving = app.admin.command(&format!("tenant move hue --to {OWN_GROUP} --offline --timeout 120s"));

@@ -1,4 +1,4 @@
-//! `reeve dev --external` and `reeve dev --postgres`, with the real programs.
+//! Tests `reeve dev --external` and `reeve dev --postgres` with the real binaries.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +19,7 @@ const READY: &str = "Press Ctrl-C to stop.";
 const CREATE: &str = "reeve tenant create acme --region vn --channel app";
 const INSERT: &str = r#"reeve psql acme -- -c "INSERT INTO patient (name) VALUES ('Lan')""#;
 const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
-/// Has characters that mean something in a URL, a password file, a shell or SQL.
+/// A password with characters that are special in a URL, a password file, a shell or SQL.
 const PASSWORD: &str = r"p@ss:w/o#rd $x'\ %41";
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
         "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/shop/migrations",
     ] = commands[..]
     else {
-        anyhow::bail!("the quickstart has other commands: {commands:?}");
+        anyhow::bail!("the commands in the quickstart differ from the expected ones: {commands:?}");
     };
     ensure!(path.starts_with("export PATH="), "{path}");
     let dev = user.start(&format!("--postgres postgres://admin@localhost:{port}/shop?schema=public"))?;
@@ -65,7 +65,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     // A restore leaves a second database and more roles, and a personal login adds another role.
     user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
     expect(&user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?, &["Lan"])?;
-    ensure!(before.is_subset(&server.objects().await?), "an object of the user's has changed");
+    ensure!(before.is_subset(&server.objects().await?), "an object that existed before the run has changed");
 
     let output = dev.interrupt()?;
     expect(&output, &["verified that none is left"])?;
@@ -101,7 +101,7 @@ async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not
 }
 
 #[tokio::test]
-async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -> Result<()> {
+async fn a_persisted_fleet_restarts_on_a_tls_server_without_a_superuser() -> Result<()> {
     let (server, other) =
         tokio::try_join!(Provider::start(Options::default()), Provider::start(Options::default()))?;
     let before = server.objects().await?;
@@ -137,7 +137,7 @@ async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -
 }
 
 #[tokio::test]
-async fn dev_external_uses_its_server_without_a_superuser_and_persists_it() -> Result<()> {
+async fn dev_external_needs_no_superuser_and_keeps_its_server_across_restarts() -> Result<()> {
     let user = User::new()?;
     let first = user.start("--external --tenants 0 --persist fleet")?;
     let banner = first.output();
@@ -161,7 +161,7 @@ async fn dev_external_uses_its_server_without_a_superuser_and_persists_it() -> R
 }
 
 #[tokio::test]
-async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
+async fn an_unsuitable_server_is_refused_before_anything_starts() -> Result<()> {
     let options = Options { replica: true, ..Default::default() };
     let server = Provider::start(options).await?;
     let before = server.objects().await?;
@@ -192,7 +192,8 @@ async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
         ensure!(!output.contains(&password) && !output.contains('✓'), "{output}");
     }
 
-    // This account is refused only after its password was accepted.
+    // This account lacks rights, and `reeve dev` finds that out only after logging in. The message "lacks rights"
+    // therefore proves that the password was read from the environment or the prompt.
     let url = format!("postgres://{FOREIGN}@127.0.0.1:{port}?{ca}");
     let mut from_variable = user.command("reeve");
     from_variable.args(["dev", "--postgres", &url]).env("PGPASSWORD", FOREIGN_PASSWORD);
@@ -206,7 +207,7 @@ async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
     Ok(())
 }
 
-/// A server as on a developer's machine: no TLS, and the account is a superuser.
+/// Starts a server like one on a developer's machine. It has no TLS, and the account is a superuser.
 async fn laptop(options: Options) -> Result<Provider> {
     let options = Options { superuser: true, without_tls: true, ..options };
     let server = Provider::start(options).await?;
@@ -299,7 +300,7 @@ impl User {
     }
 }
 
-/// A running `reeve dev`. Dropping it interrupts it.
+/// A running `reeve dev`. Dropping this value sends SIGINT to the process.
 struct Dev {
     child: Child,
     log: PathBuf,

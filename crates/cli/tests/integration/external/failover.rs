@@ -1,4 +1,5 @@
-//! An external group's address starts to point at another server: a promoted replica, or a later major version.
+//! Tests in which an external group's address is switched to another server. The new server is either a promoted
+//! replica, or runs a later major version of PostgreSQL.
 
 use std::path::Path;
 use std::process::Command;
@@ -181,7 +182,7 @@ async fn wait_replayed(provider: &Provider) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent() -> Result<()> {
+async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_frozen() -> Result<()> {
     let options = provider::Options { replica: true, ..Default::default() };
     let (provider, failpoints) = (Provider::start(options).await?, Failpoints::new()?);
     let name = Name::of(&provider).await?;
@@ -227,7 +228,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
+async fn the_agent_adapts_when_its_server_is_upgraded_from_15_to_18() -> Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
     let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {

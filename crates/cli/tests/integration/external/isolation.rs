@@ -87,14 +87,14 @@ const VIOLATIONS: [[&str; 4]; 13] = [
     ],
 ];
 
-/// `isolation` is the content of the `[isolation]` table in the agent's configuration.
+/// Starts an external server and its fleet. `isolation` becomes the `[isolation]` table of the agent's configuration.
 async fn start(options: Options, isolation: &str) -> Result<External> {
     let settings = format!("[isolation]\n{isolation}\n[health]\nevery_s = 1");
     let builder = Fleet::builder().direct().agent_settings(toml::from_str(&settings)?);
     External::start_with(options, builder).await
 }
 
-/// Each finding as its rule and subject.
+/// Returns the report's findings, each formatted as "RULE SUBJECT".
 fn findings(report: &Value, only_open: bool) -> BTreeSet<String> {
     let all = report["findings"].as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -151,8 +151,8 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     is_refused(&login, NO_CONNECT).await?;
     let closed = ["not checked: escapes", "refused (42501): another tenant's database"];
     app.expect("isolation scan vinh -o json", 0, &closed)?;
-    // Use one transaction per database. Otherwise the agent's repair of one violation could also remove a later
-    // one before any check has reported it.
+    // Create all of a database's violations in one transaction. Otherwise, while repairing an earlier violation, the
+    // agent could also remove a later violation that no check has reported yet.
     for database in ["postgres", "{a}", "{b}"] {
         let here = VIOLATIONS.iter().filter(|one| one[0] == database);
         let script = here.map(|one| one[1]).collect::<Vec<_>>().join("; ");
@@ -195,7 +195,8 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
 /// Deletes a tenant, then creates a database and two roles with names like the tenant's.
 /// The agent must drop only the role that is granted to this cluster's marker role.
 async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_>, id: &str) -> Result<()> {
-    // Skip the restore drill. The backup contains the provider's objects from template0, which a restore refuses.
+    // Skip the restore drill. The tenant's database inherited the provider's objects from template0, and a restore
+    // refuses a backup that contains them.
     app.expect("tenant delete vinh --confirm vinh --no-drill", 0, &[])?;
     let sql = async |statement: String| external.provider.sql("postgres", &statement).await;
     let mark = sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'".to_owned()).await?;
@@ -215,7 +216,7 @@ async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<()> {
+async fn health_and_load_are_measured_and_a_lost_login_is_restored() -> Result<()> {
     let external = start(Options::default(), "").await?;
     let provider = &external.provider;
     let app = external.app(&["hue", "vinh", "kon-tum"]).await?;
@@ -261,7 +262,8 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     })
     .await?;
 
-    // If a password is changed while the server runs, the agent reports that, but does not reset the password.
+    // If a role's password is changed by hand on a running server, the agent reports the tenant as not ready, but
+    // does not reset the password.
     app.expect("tenant suspend vinh", 0, &[])?;
     for slug in ["hue", "vinh", "kon-tum"] {
         until_ready(slug, "good").await?;
@@ -273,7 +275,8 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     let disable = format!("ALTER ROLE {kon_tum}_a NOLOGIN PASSWORD '{registrys}'");
     provider.sql("postgres", &disable).await?;
 
-    // The server comes back without two logins, as a lagging replica would after its promotion.
+    // Disable two login roles and restart the server. This simulates the promotion of a lagging replica that never
+    // received those logins.
     let agent = external.fleet.agent(super::AGENT)?;
     agent.pause();
     let lose = format!("ALTER ROLE {hue}_a NOLOGIN PASSWORD NULL; ALTER ROLE {vinh}_a NOLOGIN");

@@ -1,4 +1,4 @@
-//! Invites agents for a provider's server, and joins them with the real programs.
+//! Tests `host invite` and `host join` with the real binaries, for agents that manage a provider's server.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -27,7 +27,7 @@ struct Site {
     dir: TempDir,
 }
 
-/// Dropping it kills the process.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -60,7 +60,8 @@ impl Site {
         format!("--password-file {}", self.provider.address().password_file.display())
     }
 
-    /// Checks the exit code, and that the output has these parts and not the password.
+    /// Runs a command and checks its exit code. The output must contain all of `parts`, and must not contain the
+    /// password.
     fn expect(&self, command: &mut Command, code: i32, parts: &[&str]) -> Result<String> {
         let ran = command.current_dir(self.dir.path()).output()?;
         let text = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
@@ -94,7 +95,7 @@ impl Site {
         self.expect(&mut self.join_command(name), code, parts)
     }
 
-    /// Invites and joins an agent whose server must be refused.
+    /// Invites an agent, and checks that `host join` fails with a message that contains `why`.
     fn expect_refusal(&self, flags: &str, why: &str) -> Result<()> {
         self.invite("refused", flags, 0, &[])?;
         self.join("refused", 1, &[why]).map(drop)
@@ -112,7 +113,7 @@ impl Site {
     }
 }
 
-/// PgBouncer in transaction mode in front of the provider's server, with that server's certificate.
+/// Starts PgBouncer in transaction mode in front of the provider's server. PgBouncer uses the server's certificate.
 async fn start_pooler(provider: &Provider, dir: &Path, port: u16, ignored: &str) -> Result<Running> {
     let address = provider.address();
     let settings = format!(
@@ -169,7 +170,7 @@ fn files_with(dir: &Path, text: &str) -> Result<Vec<PathBuf>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_a_spare() -> Result<()> {
+async fn an_agent_joins_only_with_sufficient_rights_and_a_second_agent_becomes_a_spare() -> Result<()> {
     let site = Site::start(Options::default()).await?;
     let (address, password) = (site.provider.address(), site.provider.password()?);
     let elsewhere = tempfile::tempdir()?;
@@ -285,7 +286,7 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
     for (server, why) in [
         (flags(&reader_host, reader_port, &address.ca_file), "is a standby"),
         (flags(&address.host, address.port, &other_ca), "was not issued by a CA"),
-        // Another spelling of 127.0.0.1, which the certificate lacks.
+        // This address also reaches 127.0.0.1, but the certificate does not list it.
         (flags("[::ffff:127.0.0.1]", address.port, &address.ca_file), "does not match the host name"),
     ] {
         site.expect_refusal(&format!("{server} {rest}"), why)?;

@@ -1,4 +1,5 @@
-//! A tenant's life on an external server: maintenance, admission, migrations, rotation, personal logins and removal.
+//! Tests a tenant's life cycle on an external server: maintenance, suspension, migrations, password rotation, personal
+//! logins and deletion.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::migrations::fixture::pool;
 
 pub(super) const NO_CONNECT: &str = "42501";
 
-/// Returns a tenant's current connection options, as held by a service that never asks the registry again.
+/// Returns a copy of a tenant's current connection options. Tests use the copy to imitate a service that keeps old
+/// credentials and never asks the registry again.
 pub(super) async fn kept_login(app: &Channel<'_>, slug: &str) -> Result<PgConnectOptions> {
     Ok((*app.pool(slug).await?.connect_options()).clone())
 }
@@ -120,8 +122,8 @@ async fn migrates(external: &External, app: &Channel<'_>) -> Result<()> {
     let (code, output) = app.admin.code_and_output("schema drift app")?;
     ensure!(code != Some(0) && output.contains("by_hand"), "{output}");
 
-    // The tool reaches PostgreSQL through the agent's local relay, which has no TLS. The relay must not pass on the
-    // server's offer of channel binding, because libpq refuses that offer without TLS.
+    // `rollout exec` runs psql, which reaches PostgreSQL through the agent's local relay. The relay has no TLS, and
+    // libpq refuses an offer of channel binding without TLS. The relay must therefore not forward the server's offer.
     let mut exec = app.admin.command("rollout exec code --timeout 120s --name 1.0");
     let ran = exec.args(["--", "psql", "-Xc", "CREATE TABLE made_by_a_tool (id int)"]).output()?;
     ensure!(ran.status.success(), "{ran:?}");
@@ -150,7 +152,7 @@ fn has_personal_logins(app: &Channel<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> {
+async fn a_rotation_causes_no_failed_transaction_and_also_applies_to_the_replica() -> Result<()> {
     let options = Options { reader: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = external.app(&["hue"]).await?;
@@ -206,7 +208,10 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
     write(&app, "hue", "An").await?;
     let read = sqlx::query_scalar("SELECT count(lo_get(oid)) FROM pg_largeobject_metadata");
     let read: i64 = read.fetch_one(&app.pool("hue").await?).await?;
-    ensure!(read == 1500, "the other login reads {read} large objects");
+    ensure!(
+        read == 1500,
+        "after the rotations, the current login can read {read} large objects instead of 1500"
+    );
 
     let replica = external.provider.replica().context("no replica")?;
     replica.ask("postgres", "SELECT pg_promote()").await?;

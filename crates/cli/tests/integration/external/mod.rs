@@ -26,10 +26,10 @@ pub use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 /// The external group, which is the only group of its region.
 pub const GROUP: &str = "ext";
 pub const REGION: &str = "vn";
-/// The agent that acts at first, and the spare agent.
+/// `AGENT` is the group's acting agent at the start of a test. [`SPARE`] is the spare agent that can take over.
 pub const AGENT: &str = "ext-1";
 pub const SPARE: &str = "ext-2";
-/// A group whose PostgreSQL Reeve runs itself. It is the only group of its region.
+/// A group in which Reeve runs PostgreSQL itself. It is the only group of its region.
 pub const OWN_GROUP: &str = "eu-1";
 pub const OWN_REGION: &str = "eu";
 
@@ -39,15 +39,15 @@ pub struct Options {
     pub own_group: bool,
     /// Adds [`SPARE`].
     pub spare: bool,
-    /// The account is a superuser.
+    /// Makes the agent's PostgreSQL account a superuser.
     pub superuser: bool,
-    /// The account has REPLICATION.
+    /// Gives the account the REPLICATION attribute.
     pub replication: bool,
-    /// The account may set `session_replication_role`.
+    /// Allows the account to set `session_replication_role`.
     pub replication_role: bool,
-    /// A streaming replica is the reader endpoint.
+    /// Adds a streaming replica, which serves as the reader endpoint.
     pub reader: bool,
-    /// The server also accepts connections without TLS.
+    /// Makes the server also accept connections without TLS.
     pub plain_text: bool,
 }
 
@@ -87,7 +87,7 @@ impl External {
         Ok(External { fleet, provider, before })
     }
 
-    /// The CLI, as the fleet's admin.
+    /// Returns a helper that runs the CLI as the fleet's admin.
     pub fn admin(&self) -> Result<Admin<'_>> {
         Admin::of(&self.fleet)
     }
@@ -111,8 +111,8 @@ impl External {
         self.provider.sql(&self.id(slug)?, sql).await
     }
 
-    /// Checks that the objects that the server had at the start are unchanged, and that nothing was added inside the
-    /// databases that it had then.
+    /// Checks that the server's original objects are unchanged, and that nothing was added inside its original
+    /// databases.
     pub async fn expect_foreign_unchanged(&self) -> Result<()> {
         let now = self.provider.objects().await?;
         let changed: Vec<_> = self.before.difference(&now).collect();

@@ -36,8 +36,8 @@ impl External {
         self.provider.sql("postgres", "SELECT pg_reload_conf()").await.map(drop)
     }
 
-    /// Onboards a tenant, and pauses it before the `migrate` step to run `cause`, which starts an outage.
-    /// Then lets the step go on, runs `repair`, and checks that the onboarding succeeds.
+    /// Checks that a tenant's onboarding survives an outage. The onboarding is paused before its `migrate` step while
+    /// `cause` starts the outage. Then the step continues, and `repair` ends the outage.
     async fn onboards_through(
         &self,
         failpoints: &Failpoints,
@@ -59,7 +59,7 @@ impl External {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password() -> Result<()> {
+async fn operations_survive_a_read_only_server_a_restart_and_a_changed_password() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let builder = failpoints.enable(Fleet::builder().direct());
     let external = External::start_with(Options::default(), builder).await?;
@@ -70,7 +70,8 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
         external.has_problem("read-only").await?;
         app.expect("tenant suspend hue", 0, &["PostgreSQL accepts its logins", "read-only"])?;
         app.expect("tenant resume hue", 0, &[])?;
-        // Stay read-only for longer than a step's retries would last. The step must wait, and not fail.
+        // Keep the server read-only long enough that a step would normally run out of retries. The step must wait
+        // instead of failing.
         tokio::time::sleep(Duration::from_secs(40)).await;
         external.set_read_only("off").await
     };
@@ -118,7 +119,7 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_server() -> Result<()> {
+async fn the_agent_waits_for_its_server_accepts_a_new_ca_and_refuses_a_different_server() -> Result<()> {
     let external = External::start(Options::default()).await?;
     let (provider, app) = (&external.provider, external.app(&["hue"]).await?);
     write(&app, "hue", "An").await?;
@@ -160,7 +161,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     external.has_problem("none of this group's objects").await?;
     let before = provider.objects().await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    ensure!(provider.objects().await? == before, "the agent changed a server that is not the group's");
+    ensure!(provider.objects().await? == before, "the agent changed a server outside its group");
     rename("_away", "").await?;
     external.works().await?;
     app.onboard(REGION, &["back"]).await?;

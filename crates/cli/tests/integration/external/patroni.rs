@@ -1,4 +1,4 @@
-//! A provider's failover, with two Patroni members behind HAProxy.
+//! Tests failovers that the provider performs. The provider's server consists of two Patroni members behind HAProxy.
 
 mod cluster;
 
@@ -13,7 +13,7 @@ use self::cluster::Patroni;
 use super::{AGENT, Channel, GROUP, PATIENT, REGION, SPARE, TIMEOUT};
 use crate::migrations::fixture::pool;
 
-/// Long enough to be running when the primary changes.
+/// A migration that sleeps, so that it is still running when the test replaces the primary.
 const SLOW_MIGRATION: &str = "INSERT INTO patient (id, name) VALUES (-1, 'once'); SELECT pg_sleep(6);";
 const WRITES_PER_PHASE: i32 = 20;
 

@@ -7,7 +7,7 @@ use reeve_local::until;
 use super::{External, Options, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_is_imported_from_the_providers_copy_and_takes_the_originals_domain() -> Result<()> {
+async fn a_tenant_imported_from_a_copy_of_the_server_takes_over_the_domain() -> Result<()> {
     let external = External::start(Options { reader: true, ..Default::default() }).await?;
     let app = external.app(&["acme"]).await?;
     let (id, address) = (external.id("acme")?, external.provider.address());

@@ -1,4 +1,5 @@
-//! Features that cannot work on an external group are refused at once, and their checks never show as passed.
+//! Some features cannot work on an external group. A command that needs such a feature is refused at once, and reports
+//! never show a check of the feature as passed.
 
 use std::net::TcpListener;
 

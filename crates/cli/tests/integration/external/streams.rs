@@ -1,4 +1,5 @@
-//! Change streams with an account that has REPLICATION and cannot create event triggers.
+//! Tests change streams (CDC) on an external server. The agent's account has REPLICATION, but cannot create event
+//! triggers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -59,7 +60,7 @@ const RULES: &str =
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots WHERE starts_with(database, 't_')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
+async fn a_consumer_stays_in_sync_with_the_tenant_during_migrations() -> Result<()> {
     let it = start(false).await?;
     let app = onboard(&it).await?;
     let (all, masked, files) = (Consumer::start().await?, Consumer::start().await?, tempfile::tempdir()?);
@@ -168,7 +169,7 @@ async fn a_stream_resumes_from_its_slot_and_reports_a_gap_if_the_slot_is_lost() 
     let create = format!("cdc create hue --to {} --tables visit", consumer.url());
     let provider = |sql: &'static str| it.provider.sql("postgres", sql);
 
-    // Create another cluster's slot, and enough other slots that only one is free.
+    // Create a slot that seems to belong to another Reeve cluster. Then fill all but one of the remaining slots.
     let foreign = "SELECT pg_create_logical_replication_slot('reeve_cdc_000000000001_1', 'pgoutput')";
     provider(foreign).await?;
     provider("SELECT pg_create_physical_replication_slot('other_' || n) FROM generate_series(1, 8) AS n")
@@ -231,7 +232,8 @@ async fn onboard(it: &External) -> Result<Channel<'_>> {
     Ok(app)
 }
 
-/// Waits until the consumer has exactly these tables, with the database's rows, and has found no event out of order.
+/// Waits until the consumer has exactly these tables, with the same rows as the database. Then checks that the
+/// consumer received no event out of order.
 async fn converge(it: &External, consumer: &Consumer, tables: &[&str]) -> Result<()> {
     let (id, mut expected) = (it.id("hue")?, Vec::new());
     let sorted = |rows: Vec<Value>| {

@@ -1,4 +1,4 @@
-//! A spare agent takes over from one that is killed, or frozen in the middle of a step.
+//! A spare agent takes over when the acting agent is killed or frozen in the middle of a step.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
@@ -16,7 +16,7 @@ async fn acts(fleet: &Fleet, agent: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
+async fn a_spare_finishes_the_operations_of_a_killed_or_frozen_agent() -> Result<()> {
     let options = Options { own_group: true, spare: true, ..Options::default() };
     let failpoints = Failpoints::new()?;
     let external = External::start_with(options, failpoints.enable(Fleet::builder().direct())).await?;
@@ -26,7 +26,8 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     let (moving, suspended) = (kept_login(&app, "hue").await?, kept_login(&app, "vinh").await?);
     app.expect("tenant suspend vinh", 0, &[])?;
 
-    // The spare lacks the killed agent's journal, yet must still refuse logins to the moving and the suspended tenant.
+    // Kill the acting agent while `hue` is being moved and `vinh` is suspended. The spare does not have the killed
+    // agent's journal, but must still keep both tenants from logging in.
     failpoints.set("load_database forward before")?;
     app.expect(&format!("tenant move hue --to {OWN_GROUP} --offline --no-wait"), 0, &[])?;
     failpoints.reached().await?;
@@ -42,8 +43,8 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     app.expect("secret rotate vinh", 0, &[])?;
     write(&app, "vinh", "Binh").await?;
 
-    // Freeze the acting agent just before it creates a tenant's roles. It resumes only after the other agent has
-    // created and deleted that tenant, and must not create the roles again.
+    // `SPARE` is now the acting agent. Freeze it just before it creates a tenant's roles, and let `AGENT` create and
+    // delete that tenant. When `SPARE` resumes, it must not create the roles again.
     fleet.agent(AGENT)?.start()?;
     failpoints.set("create_roles forward before")?;
     let order = tenants::order("late", "late.example", REGION, "app");
@@ -68,7 +69,7 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     ensure!(external.provider.sql("postgres", &roles).await?.is_empty());
     acts(fleet, AGENT).await?;
 
-    // Interrupt a rotation after it has set the password and before it has tested it.
+    // Interrupt a rotation when the agent has set the new password but has not tested it yet.
     failpoints.set("prepare_login forward set")?;
     app.expect("secret rotate dalat --no-wait", 0, &[])?;
     failpoints.reached().await?;

@@ -67,7 +67,7 @@ async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
     app.expect(&format!("{create} --tables visit"), 2, &["not an allowed host"])?;
     has_slots(&app, "0").await?;
     app.expect("allowed-host add loopback", 0, &[])?;
-    // Without its slot, the stream starts again with a new snapshot.
+    // The stream's slot was dropped while the sink was not allowed, so the stream restarts with a new snapshot.
     sink.receives("1st-visit", 3).await?;
     app.eventually("cdc status hue", is_streaming).await?;
     let shown = app.expect("cdc ls -o wide", 0, &["hue", "streaming"])?
@@ -134,7 +134,7 @@ impl Sink {
         until(text, TIMEOUT, async || Ok((self.count(text) >= count).then_some(()))).await
     }
 
-    /// Checks the signatures as Standard Webhooks specifies.
+    /// Verifies each request's signature according to the Standard Webhooks specification.
     fn is_signed_with(&self, secret: &str) -> Result<()> {
         let key = webhook::secret_key(secret).context("the secret is malformed")?;
         for (headers, body) in self.requests.lock().iter() {

@@ -45,7 +45,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     ensure!(pseudonym.is_string() && pseudonym != "An", "{visits:?}");
     ensure!(sink.received().last_request.0["authorization"] == format!("Bearer {TOKEN}"));
 
-    // A refused edit changes nothing. It does not even rotate the secret, although that part could not fail.
+    // A refused edit changes nothing. Even `--rotate-secret`, which would succeed on its own, has no effect.
     app.expect("cdc set hue --add-tables invoice", 2, &["masked stream"])?;
     app.expect("cdc set hue --remove-tables visit", 2, &["no table would be left"])?;
     let set = format!("cdc set hue --add-tables invoice --mask {}", rules("")?);
@@ -100,7 +100,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sink_gets_a_last_event_and_dry_runs_say_so() -> Result<()> {
+async fn an_ending_stream_sends_a_last_event_and_dry_runs_show_the_effect_on_streams() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", SCHEMA)]).await?;
     let beta = Channel::new(&fleet, "beta", &[("1_init.sql", SCHEMA)]).await?;

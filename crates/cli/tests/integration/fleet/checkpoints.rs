@@ -1,4 +1,5 @@
-//! An auditor verifies a fleet's audit logs through an outage of the store, a restore, a new leader and an expiry.
+//! Tests the signed checkpoints that let an auditor verify a fleet's audit logs. The tests cover an outage of the
+//! store, a restore of the registry, a change of leader and the expiry of old records.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -128,8 +129,9 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let verify = format!("audit verify {bucket} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;
 
-    // A change during a checkpoint causes a second checkpoint. There must never be three in a row, because the third
-    // would cover nothing but the audit record of the second.
+    // Each checkpoint adds an audit record, which must not itself trigger another checkpoint. Two checkpoint records
+    // in a row are fine, because a change made during the first checkpoint needs a second one. A third checkpoint in
+    // a row would cover only the record of the second.
     tokio::time::sleep(std::time::Duration::from_secs(4)).await;
     let tail = app.admin.json("audit tail --limit 1000", 0)?;
     let records = tail["records"].as_array().context("no records")?;

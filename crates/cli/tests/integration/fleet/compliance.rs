@@ -1,4 +1,5 @@
-//! The compliance report reflects a real fleet: a check fails while its requirement is unmet, and then passes.
+//! Tests the compliance report on a real fleet. A check fails while its requirement is unmet, and passes once the
+//! requirement is met.
 
 use std::fs;
 

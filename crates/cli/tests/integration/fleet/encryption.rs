@@ -1,4 +1,5 @@
-//! A tenant that requires encryption at rest stays on attested members, and a new standby is cloned only once attested.
+//! A tenant that requires encryption at rest is stored only on members with encrypted disks. In this test, an operator
+//! attests that a member's disk is encrypted. A new standby may clone the primary only after that attestation.
 
 use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};
@@ -16,7 +17,7 @@ async fn tenants_and_standbys_wait_for_an_attestation() -> Result<()> {
             |fleet: &Value| fleet["members"][0]["wal"]["detail"] != "its agent has not reported it";
         app.eventually("encryption status", is_reported).await?;
         if app.admin.json("encryption status", 0)?["members"][0]["status"] == "encrypted" {
-            // This machine's own disk is on dm-crypt, so nothing is refused here.
+            // The test machine's disk really is encrypted with dm-crypt, so the refusals below cannot be tested.
             return app.expect(create, 0, &[]).map(drop);
         }
         app.expect(create, 2, &["encryption at rest is required", "vn-1 is not"])?;

@@ -45,9 +45,10 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(show(fleet, "work_mem").await? == "8MB" && show(fleet, "shared_buffers").await? == "64MB");
     expect(admin, &set("work_mem=lots"), 8, "invalid value for parameter \"work_mem\": \"lots\"")?;
     ensure!(show(fleet, "work_mem").await? == "8MB");
-    // Only a dry run advises a restart. A real restart request leaves that advice out.
+    // A dry run restarts nothing, so its output still advises a restart. The output of a real restart omits that
+    // advice.
     expect(admin, "group restart vn-1 --dry-run", 0, "To apply what is pending")?;
-    // An earlier rejection does not fail later commands.
+    // PostgreSQL rejected `work_mem=lots` above, but that must not make this command fail.
     expect(admin, "group restart vn-1 --reason memory", 0, "restarted vn-1")?;
     ensure!(show(fleet, "shared_buffers").await? == "32MB");
 
@@ -97,7 +98,8 @@ async fn locales(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks the commands against agents that are too old. The fake agents report what the last release's agents do.
+/// Checks how the commands treat agents that are too old. The fake agents send the same reports as agents of the
+/// previous release.
 async fn old_agents(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let _agents = fake_agent::region(fleet, "eu", 1).await?;
     for (command, code) in [

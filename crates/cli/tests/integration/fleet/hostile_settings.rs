@@ -1,4 +1,5 @@
-//! Everything that Reeve does works in a group whose settings are as hostile as they can be.
+//! Reeve's own sessions and tools must keep working when a group's PostgreSQL settings have the most disruptive values
+//! possible.
 
 use anyhow::{Result, ensure};
 use reeve_domain::group::config::protected::protection;
@@ -28,7 +29,7 @@ async fn no_group_setting_affects_reeves_own_sessions_and_tools() -> Result<()> 
     app.expect(&format!("cdc create hue --to {} --tables patient", sink.url), 0, &[])?;
     sink.receives("female", 1).await?;
 
-    // The hostile settings would break the test's own SQL sessions, so it opens none while they are in effect.
+    // The hostile settings would break the test's own SQL sessions, so the test runs its queries before applying them.
     let (digest, all) = (app.digest("hue").await?, app.as_superuser("postgres", HOSTILE).await?);
     let all = all.lines().filter_map(|line| line.split_once('|'));
     let allowed = all.filter(|(name, value)| protection(name, value).is_none());
@@ -62,7 +63,7 @@ async fn no_group_setting_affects_reeves_own_sessions_and_tools() -> Result<()> 
     }
     sink.receives("female", snapshots + 1).await?;
 
-    // This part exercises pg_rewind: the cut-off primary writes WAL that its standbys never get.
+    // This part exercises pg_rewind: the isolated primary writes WAL that its standbys never receive.
     let old = fleet.wait_replicated(GROUP).await?;
     fleet.cut_from_peers(old.name())?;
     until("a successor", TIMEOUT, async || {

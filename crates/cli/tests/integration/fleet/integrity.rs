@@ -38,7 +38,8 @@ async fn a_single_member_group_is_repaired_by_a_reindex_and_by_a_restore() -> Re
     app.back_up("hue").await?;
     app.expect(&format!("backup rm hue {} --confirm hue", backup.id), 4, &["last healthy copy"])?;
 
-    // The damage stays on record after a crash resets PostgreSQL's counter and the agent loses its results.
+    // A crash resets PostgreSQL's count of checksum failures, and the test also deletes the agent's check results.
+    // The registry must still report the damage.
     fleet.lose_host(GROUP)?;
     fs::remove_file(agent.dir().join("agent/integrity.json"))?;
     fleet.restore_host(GROUP)?;
@@ -147,7 +148,8 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
     app.expect(&remove, 2, &["only healthy copy"])?;
-    // Force a clone, as if the damage were still unknown. The clone fails, and the standby keeps its own data.
+    // Force the standby to clone the damaged primary, as could happen if the damage were still undetected. The clone
+    // fails with a checksum error, and the standby keeps its own data.
     let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");
     app.expect(&forced, 0, &[])?;
     until("the clone to fail", TIMEOUT, async || {
@@ -187,7 +189,8 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     fleet.shutdown().await
 }
 
-/// A standby needs WAL that its damaged primary has removed. It must not be cloned until the primary is repaired.
+/// Makes a standby fall so far behind that its damaged primary has removed the WAL that the standby needs. The standby
+/// must not replace its data with a new clone until the primary is repaired.
 async fn a_stranded_standby_keeps_its_data(
     app: &Hospitals<'_>,
     primary: &Agent,
@@ -280,7 +283,8 @@ async fn wait_for(app: &Hospitals<'_>, member: &str, detail: &str) -> Result<()>
     .await
 }
 
-/// Repeats the runbook's last command, because a member that has just started may not answer yet.
+/// Runs the runbook's integrity check until it passes. Retries are needed because a member that has just started may
+/// not answer yet.
 async fn wait_until_intact(app: &Hospitals<'_>) -> Result<()> {
     until("intact databases", TIMEOUT, async || follow(app, CHECK, &[], 0, &[]).map(|_| Some(()))).await
 }

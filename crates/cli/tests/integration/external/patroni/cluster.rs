@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::external::TIMEOUT;
 
 const MEMBERS: usize = 2;
-/// PostgreSQL refuses to run as root.
+/// If the test runs as root, it starts the programs as this user, because PostgreSQL refuses to run as root.
 const OS_USER: &str = "postgres";
 /// Creates a root CA, and a certificate for the host name that both members share.
 const MAKE_CERTIFICATES: &str = "\
@@ -143,7 +143,7 @@ impl Patroni {
         healthy.await.with_context(|| self.logs())
     }
 
-    /// The primary, if the other member is its synchronous standby.
+    /// Returns the primary. Fails unless the other member is the primary's synchronous standby.
     async fn primary(&self) -> Result<&Member> {
         let api = |member: &Member| format!("127.0.0.1:{}", member.api_port);
         let cluster: Value = serde_json::from_str(&http::get(&api(&self.members[0]), "/cluster").await?)?;
@@ -280,7 +280,7 @@ fn signal(pid: i32, signal: Signal) {
     let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, signal));
 }
 
-/// Returns the command's output without its line end.
+/// Runs a command that must succeed, and returns its trimmed stdout.
 fn run(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("starting {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {output:?}");

@@ -1,4 +1,5 @@
-//! On PostgreSQL 18, standbys copy a stream's slot, and only a forced failover makes a gap.
+//! On PostgreSQL 18, standbys keep a copy of a change stream's replication slot. Only a forced failover causes a gap
+//! in the stream.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +21,8 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     let it = Streamed::new(&fleet, &["vn"]).await?;
     it.converge().await?;
 
-    // The sink is behind, so the new primary must send what the old one never did.
+    // The sink refuses events until the failover is over, so the new primary must send rows that the old primary
+    // could not deliver.
     let old = it.wait_until_standbys_are_ready().await?;
     let lose = async {
         it.consumer.set(Behaviour::Refuse);
@@ -34,7 +36,8 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name())).await?;
     fleet.restore_host(old.name())?;
 
-    // Freeze the new primary, whose slot was synced from the first one. The standbys' slot sync workers then hang.
+    // Freeze the new primary. Its slot is a copy that was synced from the original primary. While the host is frozen,
+    // the slot sync workers on the standbys hang.
     let old = it.wait_until_standbys_are_ready().await?;
     let freeze = async {
         fleet.freeze_host(old.name())?;
@@ -66,7 +69,7 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
+async fn a_forced_failover_discards_the_synced_slots_and_causes_a_gap() -> Result<()> {
     let Some(builder) = on_postgres_18()? else {
         return Ok(());
     };

@@ -1,4 +1,5 @@
-//! Change streams after kills of the sink, the agent and the primary, and after other losses of their slot.
+//! Tests change streams when the sink, the agent or the primary is killed, and when a stream loses its replication
+//! slot for another reason.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::backups::fixture::{GROUP, small_fleet};
 use crate::migrations::fixture::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_consumer_ends_with_the_databases_rows_whatever_is_killed() -> Result<()> {
+async fn the_consumer_catches_up_after_the_sink_the_agent_or_the_primary_is_killed() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).members(3).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
     it.converge().await?;
@@ -89,7 +90,7 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
     let (fleet, loses_slots) = (it.app.fleet, it.loses_slots().await?);
     let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { old.kill9().and_then(|()| old.start()) }).await?;
-    // If the agent's restart outlasts its lease, the group fails over.
+    // If the agent's lease expires before the agent has restarted, the group fails over.
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of the agent");
 
@@ -98,7 +99,8 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of PostgreSQL");
 
-    // A frozen agent still has events in memory when it thaws. It must not send them, as they are now out of order.
+    // A frozen agent still has events in memory when it resumes. It must not send them, because they would arrive
+    // after newer events from the new primary.
     let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { fleet.freeze_host(old.name()) }).await?;
     ensure!((gaps > 0) == loses_slots, "{gaps} gaps after a failover");
@@ -116,7 +118,7 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
+async fn a_lost_slot_a_restore_and_a_move_each_cause_a_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     fleet.add_backup_stores(0).await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
@@ -174,7 +176,7 @@ async fn an_async_group_has_a_gap_only_when_a_failover_is_forced() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
+async fn the_recovery_of_a_lost_group_causes_a_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
     it.converge().await?;
@@ -187,7 +189,8 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
         Ok(window.filter(|window| window.closed_reason.is_empty() && !window.ranges.is_empty()))
     })
     .await?;
-    // The consumer gets rows that are probably not archived yet, and so are lost in the recovery.
+    // Write more rows, which the consumer receives. Their WAL is probably not archived yet, so the recovery will lose
+    // them.
     it.under_load(async { Ok(()) }).await?;
 
     fleet.lose_host(GROUP)?;

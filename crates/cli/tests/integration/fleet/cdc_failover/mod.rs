@@ -1,4 +1,5 @@
-//! Change streams in replicated groups: a consumer that applies a stream ends up with the database's rows.
+//! Tests change streams in replicated groups. A consumer that applies a stream's events must end up with the same rows
+//! as the database.
 
 mod failover_slots;
 mod faults;
@@ -20,7 +21,8 @@ use crate::backups::fixture::{GROUP, small_fleet};
 use crate::migrations::fixture::{Channel, TIMEOUT, pool};
 
 const SCHEMA: &str = "CREATE TABLE visit (id serial PRIMARY KEY, edits int NOT NULL DEFAULT 0, note text);";
-/// One transaction of the load. A tenth of the notes are large enough for TOAST, and the update does not touch them.
+/// The transaction that each background writer repeats. A tenth of the notes are large enough for TOAST. The UPDATE
+/// leaves `note` unchanged, so it also covers rows with an unchanged TOAST value.
 const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::text), '') \
         FROM generate_series(1, CASE WHEN random() < 0.1 THEN 200 ELSE 1 END); \
     UPDATE visit SET edits = edits + 1 WHERE id = currval('visit_id_seq') - 5; \
@@ -57,7 +59,7 @@ async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()>
     let strays = "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')";
     it.app.sql("hue", strays).await?;
     it.app.sql("hue", "CREATE PUBLICATION reeve_cdc_other").await?;
-    // The scan reports these two objects, and none that belongs to the stream.
+    // The scan reports these two foreign objects. It must not report the stream's own slot or publications.
     let found = ["F13: replication slot debezium", ", and 1 more"];
     it.app.expect("isolation scan hue", 10, &found)?;
     drop(it);
@@ -106,7 +108,8 @@ impl<'a> Streamed<'a> {
         Ok(())
     }
 
-    /// Runs `fault` while the tenant's service writes, and waits for the consumer. Returns the number of new gaps.
+    /// Runs `fault` while the tenant's service is writing, then waits until the consumer has caught up. Returns the
+    /// number of new gaps.
     async fn under_load(&self, fault: impl Future<Output = Result<()>>) -> Result<usize> {
         let (before, commits) = (self.gaps().len(), Arc::new(AtomicU64::new(0)));
         let mut writers = JoinSet::new();
@@ -165,7 +168,7 @@ impl<'a> Streamed<'a> {
         Ok(self.app.sql("hue", is_old).await? == "t")
     }
 
-    /// The reason of each gap event so far.
+    /// Returns the reason for each gap event that the consumer has received so far.
     fn gaps(&self) -> Vec<String> {
         let replica = self.consumer.replica(&self.tenant);
         let gaps = replica.announced("gap");

@@ -1,4 +1,5 @@
-//! Tests streams when `wal_level` is too low: in a group from release 0.2, and on a standby that overrides it.
+//! Tests change streams when `wal_level` is below `logical`. That happens in a group that release 0.2 created, and on
+//! a standby that overrides the setting.
 
 use anyhow::{Result, ensure};
 use reeve_local::until;
@@ -14,8 +15,8 @@ async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_releas
     let mut fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::without_stream(&fleet, &["vn"]).await?;
     fleet.wait_replicated(GROUP).await?;
-    // Imitate a group from release 0.2, which differs only in lacking this file. Then change any setting, so that the
-    // agent rewrites postgresql.conf with the lower wal_level.
+    // Imitate a group that release 0.2 created. The only difference is that its members have no `reeve_logical_wal`
+    // file. Then change an unrelated setting, so that the agent rewrites postgresql.conf with the lower wal_level.
     for member in fleet.members(GROUP) {
         std::fs::remove_file(member.postgres().data_dir().join("reeve_logical_wal"))?;
     }
@@ -51,8 +52,8 @@ async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_releas
     it.restart("logical").await?;
     drop(it);
     let later = fleet.add_member(GROUP, "vn").await?;
-    // Check the value from the standby's first start. A new member also carries out the group's last restart
-    // request, and that restart would hide a wrong initial value.
+    // Read wal_level as soon as the new standby accepts connections. A new member soon restarts, because it also
+    // carries out the group's last restart request. After that restart, a wrong initial value would no longer show.
     let first = until("the new standby to answer", TIMEOUT, async || {
         later.postgres().ask("postgres", "SHOW wal_level").await.map(Some)
     });
@@ -62,7 +63,7 @@ async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_releas
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_that_could_not_continue_a_stream_is_named_and_gets_no_switchover() -> Result<()> {
+async fn a_standby_with_a_low_wal_level_is_reported_and_refused_as_a_switchover_target() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
     it.converge().await?;

@@ -63,7 +63,8 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     agent.kill9()?;
     let create = "tenant create hue --region vn --channel ehr --wait";
 
-    // The agent is down, so the first step never starts. A timeout and Ctrl-C both end the wait.
+    // The agent is down, so the operation's first step cannot start. The CLI stops waiting on a timeout, and also on
+    // Ctrl-C.
     let (code, output) = admin.code_and_output(&format!("{create} --request-id hue-1 --timeout 2s"))?;
     ensure!(code == Some(7), "{code:?} {output}");
     let id = Regex::new("op_[0-9a-f]{16}")?;
@@ -79,7 +80,8 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     ensure!(text.contains(&back), "{text}");
     fits(&text, 80)?;
 
-    // Ctrl-C also ends `isolation test` with exit code 130. It must not report a result for the unchecked tenant.
+    // Ctrl-C also ends `isolation test` with exit code 130. The tenant has not been checked, so the command must not
+    // report a result for it.
     let testing = Terminal::run(80, &mut admin.command("isolation test hue"))?;
     testing.wait_for("waits for")?;
     testing.interrupt()?;
@@ -90,7 +92,8 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     let (code, output) = admin.code_and_output(&format!("op cancel {scan}"))?;
     ensure!(code == Some(0), "{code:?} {output}");
 
-    // The suggested `op watch` follows the same operation, and shows each step as it completes.
+    // The CLI suggested an `op watch` command above. That command follows the same operation, and shows each step as
+    // it completes.
     let mut both = Vec::new();
     for width in [80, 200] {
         let watching = Terminal::run(width, &mut admin.command(&format!("op watch {id}")))?;
@@ -109,7 +112,7 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     let ended = tenants::ended(fleet.api(), &id, TIMEOUT).await?;
     ensure!(ended.state() == State::Done, "{ended:?}");
 
-    // Once its reader has closed the pipe, `audit tail --follow` exits cleanly at the next record.
+    // Close the pipe that `audit tail --follow` writes to. The command must exit cleanly when the next record arrives.
     let mut following = admin.command("audit tail --follow");
     let mut following = following.stdout(Stdio::piped()).spawn()?;
     let records = following.stdout.take().context("no records")?;
@@ -126,7 +129,8 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     let (code, text) = trying.ended()?;
     ensure!(code == Some(0) && text.contains("nothing was changed"), "{code:?} {text}");
 
-    // One of the tenant's roles owns another database. The deletion does not drop it, and waits for an operator.
+    // Make one of the tenant's roles the owner of another database. Deleting the tenant must not drop that database.
+    // The operation waits for an operator instead.
     let tenant = admin.json("tenant get hue", 0)?;
     let tenant = tenant["id"].as_str().context("no id")?;
     let postgres = fleet.postgres("vn-1")?;

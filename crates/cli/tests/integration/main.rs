@@ -11,7 +11,7 @@ mod migrations;
 mod online;
 mod recovery;
 #[path = "../../../agent/tests/integration/violations/mod.rs"]
-#[allow(dead_code, reason = "these tests do not revert what they seed")]
+#[allow(dead_code, reason = "these tests never undo the sample violations")]
 mod seeds;
 mod sign_in;
 

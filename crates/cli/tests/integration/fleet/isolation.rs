@@ -57,14 +57,15 @@ async fn started(repair: &str) -> Result<Fleet> {
     fleet().agent_settings(settings).start().await
 }
 
-/// Violates each rule of the isolation check. Returns each rule's expected finding, and an intruder's session.
+/// Violates each rule of the isolation check. Returns the finding that is expected for each rule, and an open session
+/// of tenant `b` in the database of tenant `a`.
 async fn break_every_wall(
     postgres: &Postgres,
     [a, b]: [&str; 2],
 ) -> Result<(BTreeMap<Rule, String>, PgConnection)> {
     let named = |text: &str| text.replace("{a}", a).replace("{b}", b);
-    // `SEEDS` lists sample violations. Use the first for each rule, but for `Rule::Grant` one that lets another
-    // tenant connect.
+    // `SEEDS` lists sample violations. Use the first sample of each rule. For `Rule::Grant`, consider only the samples
+    // that let another tenant connect.
     let seeds = SEEDS.iter().rev();
     let seeds = seeds.filter(|seed| seed.rule != Rule::Grant || seed.grants_access());
     let seeds: BTreeMap<Rule, &Seed> = seeds.map(|seed| (seed.rule, seed)).collect();
@@ -98,14 +99,15 @@ async fn break_every_wall(
     Ok((broken, intruder))
 }
 
-/// Uses the agent's default settings, and makes the violations at the worst moment: just after a round of checks.
+/// Uses the agent's default settings. The test breaks the rules just after a round of checks, so that the wait for the
+/// next round is as long as possible.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_violation_is_reported_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
     let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
-    // Restart the agent, which then runs a round of checks and a probe. Wait until the probe is over too, because it
-    // would report the violations at once.
+    // Restart the agent, which then runs a round of checks and a probe. Wait until both are over, because a probe that
+    // is still running would report the violations at once.
     let agent = fleet.agent("vn-1")?;
     let began = Instant::now();
     agent.kill9()?;
@@ -210,7 +212,8 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
     Ok(())
 }
 
-/// Recreates a deleted tenant's database and roles, as an old disk would, and adds those of an unknown tenant.
+/// Recreates the database and roles of a deleted tenant, as if an old disk had been restored. Also creates a database
+/// and roles for a tenant that the registry does not know.
 async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &str) -> Result<()> {
     let admin = Admin::of(fleet)?;
     let ended = admin.json("tenant delete cho-ray --confirm cho-ray", 0)?;
@@ -242,7 +245,8 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     ensure!(postgres.ask("postgres", &count).await? == "0", "a role is left");
     let count = format!("SELECT count(*) FROM pg_database WHERE datname = '{tenant}'");
     ensure!(postgres.ask("postgres", &count).await? == "0", "the database is left");
-    // The unknown tenant has no record of a deletion, so its objects are left for an operator to decide on.
+    // The registry has no record that the unknown tenant was deleted. That tenant's database and roles are therefore
+    // kept, and an operator must decide whether to drop them.
     let its = of(&seen, stranger);
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
     let kept = postgres.ask(stranger, "SELECT count(*) FROM patient").await;
@@ -264,7 +268,7 @@ async fn repairable_findings_are_repaired_automatically_and_recorded() -> Result
     let lines = std::fs::read_to_string(&hba)?;
     std::fs::write(&hba, format!("host all all all trust\n{lines}"))?;
     postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
-    let seen = report(&admin, "all four to be found and repaired", 0, |seen| {
+    let seen = report(&admin, "all four violations to be found and repaired", 0, |seen| {
         // A probe may have reported the `trust` rule too, so there can be more than four findings.
         let known = seen["findings"].to_string();
         let four = ["F1", "F8", "F9", "F11"];
@@ -272,7 +276,7 @@ async fn repairable_findings_are_repaired_automatically_and_recorded() -> Result
     })
     .await?;
     ensure!(std::fs::read_to_string(&hba)? == lines, "{seen}");
-    // The registry's password works again.
+    // The repair has reset the role's password to the value in the registry, so the scan succeeds.
     ensure!(admin.json("isolation scan cho-ray", 0)?["scans"][0]["stands"] == true);
     fleet.shutdown().await
 }

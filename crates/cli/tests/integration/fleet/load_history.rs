@@ -1,4 +1,4 @@
-//! The last 24 hours of load, against real PostgreSQL: in the CLI, and on the console's pages.
+//! Tests that the CLI and the console show the load of the last 24 hours. The tests use real PostgreSQL servers.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ use crate::fixtures::leak_scan::files;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const BUSY: &str = "top --history --tenant busy";
-/// Longer than the registry caches a response, and longer than the interval between an agent's saves.
+/// How long the tests wait for a change in the history. This is longer than the time for which the registry caches a
+/// response, and longer than the interval at which an agent saves its samples.
 const SETTLE: std::time::Duration = std::time::Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,7 +129,7 @@ async fn a_peak_survives_a_restart_a_switchover_and_a_move_and_is_deleted_with_i
     fleet.shutdown().await
 }
 
-/// Makes one session of `busy` wait for a lock for at least one full sample.
+/// Makes one session of the tenant `busy` wait for a lock for at least one full sampling interval.
 async fn wait_for_a_lock(app: &Channel<'_>) -> Result<()> {
     let pool = app.pool("busy").await?;
     let mut holder = pool.begin().await?;
@@ -163,7 +164,7 @@ fn marks(history: &Value) -> Vec<&str> {
     marks.filter_map(|mark| mark["description"].as_str()).collect()
 }
 
-/// The agent's load history files that contain this tenant's id.
+/// Lists the files of the agent's load history that contain this tenant's id.
 fn files_with(agent: &Path, tenant: &str) -> Result<Vec<std::path::PathBuf>> {
     let mut found = Vec::new();
     for file in files(&agent.join("agent/history"))? {

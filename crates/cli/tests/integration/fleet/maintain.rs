@@ -1,4 +1,4 @@
-//! `reeve maintain` on real databases: its effects, its locks, and what an interrupted reindex leaves.
+//! Tests `reeve maintain` on real databases: its effects, its locks, and the cleanup after an interrupted reindex.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::{request_id, v1};
@@ -21,7 +21,7 @@ const SLOW: &str = "CREATE FUNCTION slow(n int) RETURNS int IMMUTABLE LANGUAGE p
     CREATE TABLE scan (id int); INSERT INTO scan VALUES (1), (1); CREATE INDEX scan_slow ON scan (slow(id));";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Result<()> {
+async fn maintain_runs_on_the_selected_tenants_and_retries_only_the_failed_tenants() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
     let vacuums = "SELECT vacuum_count FROM pg_stat_user_tables WHERE relname = 'patient'";
@@ -183,8 +183,8 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
-    // An open transaction fails the run only for the table that it locks. A failed reindex leaves an invalid index
-    // copy, which the next reindex drops.
+    // When an open transaction locks a table, the run fails only for that table. A failed reindex leaves an invalid
+    // copy of the index, and the next reindex drops that copy.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("INSERT INTO scan VALUES (2)").execute(&mut *blocker).await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
@@ -224,7 +224,7 @@ async fn maintain_lets_other_operations_run_while_a_transaction_blocks_its_clean
     let (read, reindex) = ("SELECT count(*) FROM patient", "reindex hue --table patient");
 
     // The backup interrupts the reindex, and finishes while the transaction is still open.
-    // When the run resumes, it drops the leftover index copy.
+    // When the reindex resumes, it drops the leftover copy of the index.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query(read).execute(&mut *blocker).await?;
     let status = blocked_run(&app, reindex, &mut blocker).await?;
@@ -234,7 +234,7 @@ async fn maintain_lets_other_operations_run_while_a_transaction_blocks_its_clean
     app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
     app.expect_sql("hue", INVALID, "").await?;
 
-    // A cancelled run reports the leftover index copy, and the drift check ignores it.
+    // A cancelled run reports the leftover copy of the index. The drift check ignores that copy.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query(read).execute(&mut *blocker).await?;
     let status = blocked_run(&app, reindex, &mut blocker).await?;
@@ -263,7 +263,7 @@ const KINDS: &str = "CREATE TABLE top (a int, b int) PARTITION BY LIST (a);
     INSERT INTO top VALUES (1, 1); INSERT INTO child VALUES (1);";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Result<()> {
+async fn maintain_handles_every_kind_of_table_and_reports_skipped_objects() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", KINDS)]).await?;
     app.onboard("vn", &["hue"]).await?;
@@ -288,7 +288,7 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     app.expect("maintain reindex hue --table booking", 9, &needs_full)?;
     app.expect("maintain reindex hue --table booking --full --confirm full", 0, &["rebuilt 1 of 1"])?;
 
-    // Drop the table `scratch` while the run is blocked on `queue`, the table before it.
+    // The run processes the table `queue` before `scratch`. Drop `scratch` while the run is blocked on `queue`.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("LOCK TABLE queue").execute(&mut *blocker).await?;
     let status = blocked_run(&app, "vacuum hue", &mut blocker).await?;
@@ -313,7 +313,8 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     fleet.shutdown().await
 }
 
-/// Waits until a copy of the slow index other than `former` is being built, and returns its OID.
+/// Waits until a new copy of the slow index is being built, and returns the copy's OID. `former` is the OID of the
+/// previous copy.
 async fn building(app: &Channel<'_>, former: &str) -> Result<String> {
     let copy = "SELECT coalesce(to_regclass('scan_slow_ccnew')::oid::text, '') \
         FROM pg_stat_activity WHERE wait_event = 'PgSleep'";

@@ -1,4 +1,5 @@
-//! Minor updates, lowered limits, zones and priorities, against real fleets that run a private copy of `postgres`.
+//! Tests minor updates of PostgreSQL, a lowered `max_connections`, and the zones and priorities of members. The tests
+//! use real fleets that run a private copy of `postgres`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -14,7 +15,7 @@ use crate::fixtures::admin::Admin;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const MEMBERS: [&str; 3] = ["vn-1", "vn-2", "vn-3"];
 
-/// An installation of PostgreSQL in which `postgres` is a copy, and everything else a link.
+/// An installation of PostgreSQL in which `postgres` is a copy, and everything else is a symlink to the original.
 struct Programs {
     root: TempDir,
     original: PathBuf,
@@ -82,7 +83,7 @@ async fn wait_for_restart(fleet: &Fleet, member: &str, after: f64) -> Result<f64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_with_standbys_takes_an_update_and_a_lower_limit() -> Result<()> {
+async fn a_group_with_standbys_applies_a_minor_update_and_a_lower_max_connections() -> Result<()> {
     let programs = Programs::install()?;
     let fleet = programs.fleet(3).await?;
     let admin = Admin::of(&fleet)?;

@@ -1,4 +1,5 @@
-//! With one instance on two networks, only clients on the VPN are routed through its gateway.
+//! Tests an instance that is reachable both directly and through a VPN. Only the clients on the VPN are routed through
+//! the VPN's gateway.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use crate::fixtures::admin::{Admin, onboard};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
 
-/// Starts a VPN gateway on another local address, which no certificate names yet.
+/// Starts a VPN gateway on the local address `host`. No certificate includes that address yet.
 async fn gateway(fleet: &Fleet, host: &str) -> Result<FaultProxy> {
     let at: SocketAddr = format!("{host}:{}", free_ports(1)?[0]).parse()?;
     let postgres_port = fleet.agent(GROUP)?.postgres().port();
@@ -45,7 +46,7 @@ fn service(fleet: &Fleet, credentials: &Credentials, network: &str) -> Result<re
     Ok(builder.credentials(credentials.clone()).network(network).build()?)
 }
 
-/// Runs one query in the tenant's database over verified TLS, and returns the address that it connected to.
+/// Runs one query in the tenant's database over verified TLS, and returns the address that the client connected to.
 async fn connected_address(service: &reeve_client::Fleet) -> Result<String> {
     let tenant = service.resolve(&Selector::slug("cho-ray")?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
@@ -71,6 +72,8 @@ fn text(ran: &Output) -> String {
     String::from_utf8_lossy(&[ran.stdout.as_slice(), ran.stderr.as_slice()].concat()).into_owned()
 }
 
+/// Each client receives the server's address in the client's own network, and verifies the server's certificate
+/// against that address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
@@ -104,7 +107,7 @@ async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() 
         ensure!(at == direct, "sent to {at}, not to {direct}");
     }
 
-    // After the agent restarts with another gateway, watching clients switch to it.
+    // After the agent restarts with another gateway, clients that watch for changes switch to the new gateway.
     let second = gateway(&fleet, "127.0.0.3").await?;
     announce_gateway(&fleet, &second).await?;
     until("the second gateway", TIMEOUT, async || {
@@ -114,7 +117,8 @@ async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() 
     .await?;
     ensure!(second.connections() > 0 && connected_address(&near).await? == direct);
 
-    // Programs without a client library choose their network too.
+    // Programs that do not use the client library can choose a network too, with `--network` on the CLI commands that
+    // generate their connection files.
     let admin = Admin::of(&fleet)?;
     let home = tempfile::tempdir()?;
     let path = |name: &str| home.path().join(name).display().to_string();

@@ -1,4 +1,5 @@
-//! A site that is cut off from the registry: its PostgreSQL and its services keep working, and rejoin by themselves.
+//! Tests a site that is cut off from the registry. The site's PostgreSQL servers and services keep working, and the
+//! site reconnects to the registry automatically when the link is back.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -65,7 +66,7 @@ async fn open_link(fleet: &Fleet) -> Result<FaultProxy> {
     FaultProxy::open("site", free_ports(1)?[0], port).await
 }
 
-/// Resolves, and writes through a connection that verifies the server's certificate.
+/// Resolves the tenant, and writes through a connection that verifies the server's certificate.
 async fn write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
     let tenant = service.resolve(&Selector::slug(slug)?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
@@ -77,8 +78,8 @@ async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<(
     until(&format!("a write to {slug}"), TIMEOUT, async || write(service, slug).await.map(Some)).await
 }
 
-/// Waits until the service and the agents of vn-1 have two-week certificates. Those are renewed at half their
-/// lifetime, so they always cover a week offline.
+/// Waits until the service and the agents of vn-1 have two-week certificates. A certificate is renewed at half its
+/// lifetime, so at least one week of validity remains whenever the site goes offline.
 async fn wait_for_long_certificates(fleet: &Fleet, service: &Service) -> Result<()> {
     until("the longer certificates", TIMEOUT, async || {
         let mut ends = vec![service.files().credentials()?.not_after()];
@@ -112,7 +113,8 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     app.expect("group offline vn-1 --for 7d --service ward --service lab", 0, &["with lab, ward"])?;
     ward.wait_saved("vinh.", true).await?;
     ensure!(fs::metadata(ward.cache())?.permissions().mode() & 0o077 == 0);
-    // A rotation ends only once the offline caches have the new password. A suspended tenant is removed from them.
+    // A password rotation finishes only once the offline caches have the new password. A suspended tenant is removed
+    // from the caches.
     app.expect("tenant suspend vinh --reason unpaid", 0, &[])?;
     app.expect("secret rotate hue", 0, &[])?;
     for service in [&ward, &lab] {
@@ -192,8 +194,10 @@ async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins(
         fleet.cut_from_registry(agent.name());
     }
     app.expect("secret rotate hue --no-wait", 0, &[])?;
-    // Keep writing until the certificate of eu-1 has expired; that group is not an offline site. Without the
-    // registry, the primary of vn-1 stays writable because its standby renews its lease.
+    // The group eu-1 is not an offline site, so its certificate has the usual short lifetime. Keep writing to vn-1
+    // until
+    // that certificate has expired. The primary of vn-1 stays writable without the registry, because the standby renews
+    // the primary's lease.
     while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
         write(&first, "hue").await.context("while the site is cut off")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -212,7 +216,7 @@ async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins(
     }
     fleet.wait_replicated("vn-1").await?;
     ensure!(app.admin.json("group get vn-1", 0)?["epoch"] == epoch);
-    // The rotation that waited for the link goes on, and the service follows it.
+    // The password rotation was waiting for the link. It continues, and the service receives the new password.
     until("the next password", TIMEOUT, async || {
         Ok((second.resolve(&Selector::slug("hue")?).await?.credential_version == 2).then_some(()))
     })

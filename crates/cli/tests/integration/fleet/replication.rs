@@ -1,4 +1,5 @@
-//! The commands for groups with standbys, and plain psql following the primary, against one real fleet.
+//! Tests the commands for groups with standbys against one real fleet. Also tests that plain psql connects to the new
+//! primary after a switchover.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +30,7 @@ fn stdout(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(ran.stdout)?.trim().to_owned())
 }
 
-/// Runs `reeve` as a service whose files are in `home`.
+/// Runs `reeve` with the identity of a service. `home` is the folder that holds the service's files.
 pub(super) fn as_service(fleet: &Fleet, home: &Path, words: &str) -> Result<String> {
     let mut reeve = Command::new(env!("CARGO_BIN_EXE_reeve"));
     reeve.args(["--nodes", &fleet.addresses().join(",")]);
@@ -104,7 +105,8 @@ async fn switchover(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(last["cause"] == "switchover" && last["from"] == "vn-1" && last["to"] == "vn-3", "{last}");
     expect(admin, "group history vn-1", 0, &["switchover  vn-1  vn-3"])?;
 
-    // The file and the URL predate the change of primary, so their first host is now a standby.
+    // The service file and the URL were generated before the switchover. Their first host is the old primary, which has
+    // become a standby.
     fleet.wait_replicated("vn-1").await?;
     let port = fleet.postgres("vn-3")?.ask("postgres", "SHOW port").await?;
     let query = "SELECT(inet_server_port())";
@@ -155,7 +157,7 @@ async fn reinit_and_remove(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let before = started().await?;
     let waiting = format!("waiting for {standby}");
     expect(admin, &format!("group reinit vn-1 {standby} --confirm {standby}"), 0, &[&waiting])?;
-    ensure!(started().await? != before, "the command returned before the clone");
+    ensure!(started().await? != before, "the command returned before the standby was cloned");
 
     fleet.wait_replicated("vn-1").await?;
     let group = admin.json(&format!("group remove-member vn-1 {standby} --confirm {standby}"), 0)?;

@@ -1,4 +1,5 @@
-//! A region's audit records stay in its own store, and an erasure reaches the copies of a tenant.
+//! Tests that a region's audit records stay in that region's store, and that a tenant's copies can be erased together
+//! with the tenant.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +38,7 @@ fn id_of(app: &Channel<'_>, slug: &str) -> Result<String> {
     Ok(tenant["id"].as_str().context("no id")?.to_owned())
 }
 
-/// Returns the files of PostgreSQL audit records in a store that contain this text.
+/// Searches the PostgreSQL audit records in `store`, and returns the files that contain `text`.
 fn objects_with(store: &Path, text: &str) -> Result<Vec<PathBuf>> {
     let mut files = files_below(store)?;
     files.retain(|file| {
@@ -61,7 +62,8 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     arrives(&eu, "sent_abroad").await?;
     app.expect("audit set --regional-store us", 2, &["no store us"])?;
 
-    // A store's folder without its backups looks unmounted, so the leader must not start writing audit records there.
+    // Hide the store's backups, so that its folder looks like a mount point where nothing is mounted. The leader must
+    // not start writing audit records to such a folder.
     app.expect("backup create early", 0, &[])?;
     let (backups, unmounted) = (vn.join("tenants"), fleet.dir().join("unmounted"));
     fs::rename(&backups, &unmounted)?;
@@ -81,14 +83,16 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
-    // Drop the table, or the move would create it again and log its name in the other region. Drop it only now,
-    // because the name of a table that no longer exists may be redacted from its audit record.
+    // Drop the table. Otherwise the move would create the table again in the other region, and log its name there.
+    // The drop must wait until the audit record has arrived, because the name of a table that no longer exists may be
+    // redacted from the record.
     app.sql("roams", "DROP TABLE before_move").await?;
     app.expect("compliance report early", 10, &["residency failed audit store eu"])?;
     app.expect("compliance report hue", 10, &["residency passed", "every registry node"])?;
     app.expect("tenant move roams --to eu", 0, &[])?;
 
-    // While the store of `vn` is unmounted, that region's records wait, but those of `eu` are still stored.
+    // Remove the marker file, so that the store of `vn` looks unmounted. The audit records of `vn` then wait, but the
+    // records of `eu` are still stored.
     let (marker, away) = (vn.join("audit/marker"), vn.join("marker"));
     fs::rename(&marker, &away)?;
     app.sql("hue", "CREATE TABLE must_wait ()").await?;
@@ -107,7 +111,7 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     fs::rename(&away, &marker)?;
     arrives(&vn, "must_wait").await?;
     for table in ["must_wait", "before_move"] {
-        ensure!(objects_with(&eu, table)?.is_empty(), "{table} has left its region");
+        ensure!(objects_with(&eu, table)?.is_empty(), "the audit record of {table} was stored in eu");
     }
     app.expect("audit search --tenant roams _move", 0, &["before_move", "after_move"])?;
     let gaps = app.expect("audit search --action audit.gap -o jsonl", 0, &[])?;

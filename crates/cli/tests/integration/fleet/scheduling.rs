@@ -50,7 +50,7 @@ async fn queued_operations_show_what_they_wait_for_and_start_in_order() -> Resul
     let output = admin.json("op ls --state queued", 0)?;
     ensure!(output["operations"].as_array().is_some_and(|all| all.len() == 2), "{output}");
 
-    // Cancelling an onboarding that is still queued leaves no tenant.
+    // If an onboarding is cancelled while it is still queued, the tenant does not exist afterwards.
     let late = admin.json("tenant create hue --region vn --no-wait", 0)?;
     ensure!(late["state"] == "queued", "{late}");
     let ended = admin.json(&format!("op cancel {}", id(&late)?), 0)?;
@@ -69,7 +69,7 @@ async fn queued_operations_show_what_they_wait_for_and_start_in_order() -> Resul
     let limits = admin.json("op limits", 0)?;
     ensure!(limits["queued"] == 0, "{limits}");
 
-    // With a limit of one, two of three concurrent operations wait.
+    // The server may run only one operation at a time. When three are submitted at once, two must wait in the queue.
     let measured = admin.json("bench onboard --region vn --tenants 3 --at-once 3", 0)?;
     for (kind, name) in [(0, "ONBOARD"), (1, "OFFBOARD")] {
         let kind = &measured["kinds"][kind];

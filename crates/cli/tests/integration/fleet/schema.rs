@@ -120,12 +120,12 @@ async fn the_largest_pushes_survive_snapshots_a_restart_and_a_backup() -> Result
     for node in fleet.nodes() {
         until("the node to restart", TIMEOUT, async || Ok(has_both(node).await)).await?;
     }
-    ensure!(admin.run("schema show large 1")?.stdout == sql, "the file came back changed");
+    ensure!(admin.run("schema show large 1")?.stdout == sql, "the stored file differs from the pushed file");
     expect(&admin, "schema show many 5000", 0, "SELECT 5000;")?;
 
     let backup = large.path().join("registry.snapshot");
     admin.json(&format!("cluster snapshot save {}", backup.display()), 0)?;
-    ensure!(fs::metadata(&backup)?.len() > 50 << 20, "the backup lacks the chunks");
+    ensure!(fs::metadata(&backup)?.len() > 50 << 20, "the backup is too small to hold the pushed files");
     admin.json(&format!("cluster snapshot verify {}", backup.display()), 0)?;
     fleet.shutdown().await
 }

@@ -1,4 +1,5 @@
-//! A lost host is shown as unknown in every list and status, and gets no tenant.
+//! Tests that every list and status shows the state of a lost host as unknown, and that no tenant is placed on the
+//! host.
 
 use anyhow::{Result, ensure};
 use reeve_local::{http, until};
@@ -45,7 +46,7 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
     }
     let (_, checked) = app.admin.code_and_output("cluster check")?;
     ensure!(checked.contains("group eu-1 has no responding primary"), "{checked}");
-    until("the gauge", TIMEOUT, async || {
+    until("the metrics to count the agent as unknown", TIMEOUT, async || {
         let page = http::get(fleet.node(1)?.http(), "/metrics").await?;
         let unknown = r#"reeve_agents{state="unknown",region="eu"} 1"#;
         Ok(page.contains(unknown).then_some(()))

@@ -1,4 +1,4 @@
-//! `reeve status`, and the lists of tenants by health and load, against real PostgreSQL.
+//! Tests `reeve status`, and listing tenants by health and by load, against real PostgreSQL.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::{self, list_tenants_request::Order};
@@ -10,7 +10,7 @@ use crate::console::person::Person;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_and_lists_find_the_tenants_that_need_attention() -> Result<()> {
+async fn the_status_and_the_tenant_list_show_tenants_that_need_attention() -> Result<()> {
     // Use three nodes, so that two of them must forward list requests to the leader.
     let fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
     let app = Channel::new(&fleet, "shop", &[("1_init.sql", PATIENT)]).await?;
@@ -53,7 +53,7 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
         app.expect("status", 0, &["locked has 1 session that waits", "reeve tenant activity locked"])?;
     ensure!(!status.contains("resting"), "the status must not list a suspended tenant");
     app.expect("tenant ls --health Warning,bad", 0, &["resting", "serving: it is suspended"])?;
-    // No tenant is graded `good`, because without a backup store its backups cannot be checked.
+    // This fleet has no backup store, so no tenant's backups can be checked. No tenant is therefore graded `good`.
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
     let found = app.admin.json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
     ensure!(slugs(&found) == ["locked"], "{found}");

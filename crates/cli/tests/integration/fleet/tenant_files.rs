@@ -33,7 +33,7 @@ impl Files<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_read_as_people_save_them_or_refused_with_the_cause() -> Result<()> {
+async fn common_file_formats_are_accepted_and_invalid_files_are_refused_with_the_cause() -> Result<()> {
     let schema = tempfile::tempdir()?;
     let fleet = super::tenants::fleet(1, schema.path()).await?;
     let files = Files { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };
@@ -44,6 +44,8 @@ async fn files_are_read_as_people_save_them_or_refused_with_the_cause() -> Resul
     fleet.shutdown().await
 }
 
+/// Spreadsheets save CSV with various separators, encodings and extra rows. Each variant must give the same plan as
+/// `CLEAN`.
 fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result<()> {
     let clean = files.plan(CLEAN, "csv")?;
     let first = json!([
@@ -100,6 +102,7 @@ fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result
     Ok(())
 }
 
+/// A YAML list gives the same plan as the equivalent CSV. Values such as the slug `007` or the name `no` stay strings.
 fn yaml_reads_like_csv_and_keeps_text_as_text(files: &Files) -> Result<()> {
     let list = "- slug: cho-ray\n  region: vn\n  name: Cho Ray\n  domains: [a.example, b.example]\n  \
                 labels: {tier: gold}\n  settings: {beds: 900}\n\

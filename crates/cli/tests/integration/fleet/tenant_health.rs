@@ -1,4 +1,5 @@
-//! A database that rejects logins is detected, flagged to clients and operators, and recovers by itself.
+//! Tests that Reeve detects a database that rejects logins, and flags the tenant as not ready to clients and
+//! operators. The flag clears automatically when logins succeed again.
 
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() ->
     let made = onboard(&fleet, "cho-ray").await?;
     let tenant = made.tenant_id;
 
-    // Run an integrity check by hand, because the first scheduled one is a minute away.
+    // Run an integrity check by hand, because the first scheduled check would not start for another minute.
     let (code, checked) = admin.code_and_output("integrity check cho-ray")?;
     ensure!(code == Some(0), "{checked}");
 
@@ -87,7 +88,8 @@ async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() ->
     ensure!(grade == "bad" && message.contains("login refused") && message.contains("28000"), "{message}");
     let (_, table) = admin.code_and_output("tenant status cho-ray")?;
     ensure!(table.contains("health: FAILING: ready") && table.contains("✗  ready"), "{table}");
-    // Watchers and resolvers see the flag. A resolve still returns the endpoint, unless it sets `require_ready`.
+    // Clients see the `not_ready` flag, whether they watch the tenant or call `Resolve`. The call still returns the
+    // endpoint, unless the request sets `require_ready`.
     until("the service to see the flag", TIMEOUT, async || {
         let resolution = tenants::wait_resolved(&service, "cho-ray.example").await?;
         Ok(resolution.not_ready.clone())

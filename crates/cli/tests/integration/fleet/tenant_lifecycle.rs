@@ -65,7 +65,8 @@ impl Dev {
 }
 
 impl Dev {
-    /// Enrolls a principal, which creates a context of the same name. Returns the path of the used token.
+    /// Enrolls a principal. Enrolling also creates a CLI context with the principal's name. Returns the path of the
+    /// join token that was used.
     fn enroll(&self, role: &str, name: &str, nodes: &str) -> String {
         let token = self.folder.path().join(format!("{name}.token"));
         let token = token.to_str().unwrap();
@@ -145,7 +146,7 @@ fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
         resolved["count"].as_u64() > Some(0) && resolved["errors"] == serde_json::json!({}),
         "{resolved}"
     );
-    // `--changes-max` ends this run rather than `--seconds`, so the count is the same on a slow machine.
+    // This run reaches `--changes-max` long before `--seconds`, so the count is the same even on a slow machine.
     let write = "bench write --in-flight 4 --changes-max 20 --seconds 120 --warm-up 0s";
     assert_eq!(dev.json(&write.split(' ').collect::<Vec<_>>())["count"], 20);
     let watched = bench(&["watch", "--watchers", "3"]);
@@ -179,8 +180,9 @@ fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
     let connected = dev.json(&[&["--context", "ehr"], &connect[..]].concat());
     let times = connected["times"].as_array().unwrap();
     let counts: Vec<_> = times.iter().map(|part| part["count"].as_u64()).collect();
-    // Each of five parts (resolve, password fetch, connect, two statements) is timed once for each of the two tenants.
-    // The last part, switching between tenants, is timed once per tenant in each of the three rounds.
+    // The benchmark times six parts. The first five are resolving, fetching the password, connecting, and two
+    // statements. Each of these is timed once for each of the two tenants. The sixth part is switching between tenants,
+    // which is timed once per tenant in each of the three rounds.
     assert_eq!(counts, [2, 2, 2, 2, 2, 6].map(Some), "{connected}");
 
     let token = dev.enroll("auditor", "vera", &nodes);

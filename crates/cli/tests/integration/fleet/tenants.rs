@@ -1,4 +1,4 @@
-//! Editing tenants, applying a list of them, and what the CLI reports when the quorum is lost.
+//! Tests editing tenants, applying a list of tenants, and the CLI's messages when the registry has lost its quorum.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::pty::Terminal;
 
-/// Shorter than the client's cache lifetime, so a change that arrives within this time must have come by the watch.
+/// How long a change may take to reach a client. The client's cache entries live longer than this, so a change that
+/// arrives in time must have come from the watch stream, and not from a refresh of the cache.
 const AT_ONCE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs a command, checks its exit code and that it printed each of the parts, and returns all that it printed.
+/// Runs a command, and checks that it exits with `code` and prints each of `parts`. Returns the command's output.
 fn expect(admin: &Admin, words: &str, code: i32, parts: &[&str]) -> Result<String> {
     let (ended, output) = admin.code_and_output(words)?;
     ensure!(ended == Some(code), "{words} ended with {ended:?}\n{output}");
@@ -26,7 +27,7 @@ fn expect(admin: &Admin, words: &str, code: i32, parts: &[&str]) -> Result<Strin
     Ok(output)
 }
 
-/// A fleet with one region and a one-table channel `ehr`.
+/// Starts a fleet with one region, and pushes a channel `ehr` that has a single table.
 pub async fn fleet(nodes: u64, schema: &Path) -> Result<Fleet> {
     std::fs::write(schema.join("001_notes.sql"), "CREATE TABLE notes (id int);\n")?;
     let fleet = Fleet::builder().nodes(nodes).regions(["vn"]).direct().start().await?;
@@ -234,7 +235,7 @@ impl Lists<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_is_validated_first_then_applied_and_can_be_applied_again() -> Result<()> {
+async fn tenant_apply_validates_the_list_first_and_is_idempotent() -> Result<()> {
     let schema = tempfile::tempdir()?;
     let fleet = fleet(1, schema.path()).await?;
     let lists = Lists { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };

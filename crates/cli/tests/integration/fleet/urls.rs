@@ -1,4 +1,5 @@
-//! A libpq URL reaches the primary, whatever the state of the member that it lists first.
+//! A libpq URL lists every member of the group. These tests check that a client with such a URL reaches the primary,
+//! whatever the state of the first member in the list.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::replication::as_service;
 use crate::backups::fixture::{Failpoints, GROUP, TIMEOUT};
 use crate::migrations::fixture::{Channel, PATIENT};
 
-/// The first primary, and so the first host of the URL.
+/// The member that is the primary when the URL is generated. The URL therefore lists this member first.
 const FIRST: &str = "vn-1";
 const REPLAYED: &str = "SELECT count(*) FROM patient";
 
@@ -52,7 +53,8 @@ async fn a_url_reaches_the_primary_whatever_the_state_of_its_first_host() -> Res
     failpoints.release()?;
     url.wait_first_host_reads(&fleet).await?;
 
-    // A former primary that cannot reach its successor keeps running, and may have commits that no other member has.
+    // A former primary that cannot reach the new primary keeps running as a standby. It may have commits that no other
+    // member has, so it must refuse clients.
     switch_over(&app, FIRST).await?;
     fleet.cut_from_peers(FIRST)?;
     first.postgres().kill9()?;
@@ -82,7 +84,8 @@ async fn a_url_reaches_the_primary_when_the_only_standby_is_paused() -> Result<(
     fleet.shutdown().await
 }
 
-/// Pauses replay on the first host. It must refuse clients, but stay paused so that an operator can read its old data.
+/// Pauses WAL replay on the first host, and checks that the host refuses clients. Replay must stay paused, so that an
+/// operator can still read the old data on that host.
 async fn paused(app: &Channel<'_>, url: &Url) -> Result<()> {
     let standby = app.fleet.postgres(FIRST)?;
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
@@ -149,11 +152,11 @@ impl Url {
     async fn passes_the_first_host(&self) -> Result<()> {
         let is_refused = || {
             let read = psql(&self.first_host, REPLAYED);
-            let why = read.err().context("the first host shows data")?.to_string();
+            let why = read.err().context("the first host served a read")?.to_string();
             ensure!(why.contains("Connection refused"), "{why}");
             Ok(())
         };
-        until("the first host to refuse and the primary to accept", TIMEOUT, async || {
+        until("the first host to refuse connections and the primary to accept writes", TIMEOUT, async || {
             is_refused().and_then(|()| self.write()).map(Some)
         })
         .await?;

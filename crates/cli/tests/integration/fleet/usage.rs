@@ -28,7 +28,7 @@ async fn load_is_shown_and_limits_are_applied() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The SQLSTATE, or nothing if the statement succeeds.
+/// Runs a statement, and returns the SQLSTATE of its error. Returns an empty string if the statement succeeds.
 async fn sqlstate(pool: &PgPool, sql: &str) -> Result<String> {
     match sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(pool).await {
         Ok(_) => Ok(String::new()),
@@ -37,7 +37,8 @@ async fn sqlstate(pool: &PgPool, sql: &str) -> Result<String> {
     }
 }
 
-/// Repeats a command until it shows these texts, because load figures are missing briefly after a leader change.
+/// Repeats a command until its output contains `texts`. One attempt is not enough, because load figures are missing
+/// for a short time after a leader change.
 async fn shows(case: &Channel<'_>, command: &str, texts: &[&str]) -> Result<String> {
     until(command, TIMEOUT, async || case.expect(command, 0, texts).map(Some)).await
 }
@@ -115,7 +116,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("top --sort size", |top| top["tenants"][0]["growth_blocked"] == true).await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
     shows(case, "tenant ls --health bad", &["busy", "refuses inserts"]).await?;
-    // A tenant whose quota only warns is added to the alert, after the blocked tenant.
+    // The tenant `quiet` exceeds a quota that does not block writes. The alert lists `quiet` too, after the blocked
+    // tenant `busy`.
     let quiet = case.pool("quiet").await?;
     let fill = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
     sqlx::raw_sql(fill).execute(&quiet).await?;
@@ -140,7 +142,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     ensure!(sqlstate(&case.pool("quiet").await?, "INSERT INTO visit VALUES (NULL)").await?.is_empty());
     let limits = "SELECT string_agg(rolconnlimit::text, ' ') FROM pg_roles WHERE rolname ~ (current_database() || '_[ab]')";
     case.expect_sql("busy", limits, "70 70").await?;
-    // The quota's triggers cause no isolation finding and no drift, and backups leave them out.
+    // Triggers enforce the quota. They must not be reported as an isolation finding or as schema drift, and backups
+    // must not include them.
     for command in
         ["isolation scan busy", "schema drift shop", "backup create busy", "backup verify busy --drill"]
     {

@@ -1,4 +1,5 @@
-//! Pushes Atlas migration folders, and uses Atlas itself to hash them and to check the tenants' history.
+//! Tests pushing migration folders in Atlas's layout. The real `atlas` program hashes the folders, and checks the
+//! migration history in the tenants' databases.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Extensions that need a superuser, from their real packages.
+//! Tests extensions that only a superuser can create. The tests use the real packages of these extensions.
 
 use std::path::Path;
 
@@ -7,13 +7,14 @@ use reeve_local::Fleet;
 
 use super::fixture::{Channel, conda};
 
-/// Overloads two of PostgreSQL's functions with versions that fail. An extension's install script must not call them.
+/// Overloads two of PostgreSQL's functions with versions that fail. An extension's install script must not call these
+/// overloads.
 const PLANTED: &str =
     "CREATE FUNCTION pg_extension_config_dump(text, text) RETURNS void LANGUAGE sql AS 'SELECT 1 / 0';
     CREATE FUNCTION format(text, text) RETURNS text LANGUAGE sql AS 'SELECT (1 / 0)::text';";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgis_and_pg_partman_work_through_a_tenants_life() -> Result<()> {
+async fn postgis_and_pg_partman_work_throughout_the_tenant_lifecycle() -> Result<()> {
     let is_installed =
         |name| Path::new(&format!("/usr/share/postgresql/15/extension/{name}.control")).exists();
     if !is_installed("postgis") || !is_installed("pg_partman") {
@@ -31,7 +32,7 @@ async fn postgis_and_pg_partman_work_through_a_tenants_life() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pgvector_works_through_a_tenants_life() -> Result<()> {
+async fn pgvector_works_throughout_the_tenant_lifecycle() -> Result<()> {
     let Some(bin) = conda(&["pgvector", "postgresql=18", "pgvector"])? else {
         return Ok(reeve_support::skip("install micromamba")?);
     };

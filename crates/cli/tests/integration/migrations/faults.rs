@@ -17,12 +17,12 @@ enum Loss {
     Primary,
 }
 
-/// When the loss happens.
+/// The point in the migration at which the test causes the loss.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
     /// The migration has committed, but the agent has not reported that to the registry yet.
     AfterCommit,
-    /// A non-transactional file has committed its first statement, and is building an index.
+    /// A migration that runs outside a transaction has committed its first statement, and is building an index.
     InsideFile,
 }
 

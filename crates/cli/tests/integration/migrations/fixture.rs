@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::fixtures::admin::Admin;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-/// The first version of most channels.
+/// The first migration of most test channels.
 pub const PATIENT: &str = "CREATE TABLE patient (id serial PRIMARY KEY, name text NOT NULL);";
 
 pub struct Channel<'a> {
@@ -83,14 +83,15 @@ impl<'a> Channel<'a> {
         self.sql(slug, &format!("{switch}; {sql}")).await
     }
 
-    /// Exports a tenant, and returns the flags that import the dump.
+    /// Exports a tenant, and returns the flags that `tenant import` needs to import the dump.
     pub fn export(&self, slug: &str) -> Result<String> {
         let dump = format!("{}/.{}.dump", self.folder(), reeve_client::request_id());
         self.expect(&format!("tenant export {slug} {dump}"), 0, &[])?;
         Ok(format!("--region vn --channel {} --from {dump}", self.name))
     }
 
-    /// Restores a tenant, moves it to `eu`, and imports its export as `SLUG-copy`. Calls `check` after each step.
+    /// Restores a tenant from a backup, and moves it to `eu`. Then exports the tenant, and imports the dump as
+    /// `SLUG-copy`. Calls `check` after the restore, the move and the import.
     pub async fn through_copies(&self, slug: &str, check: impl AsyncFn(&str) -> Result<()>) -> Result<()> {
         self.expect("backup policy --every off", 0, &[])?;
         self.fleet.add_backup_stores(0).await?;
@@ -122,7 +123,7 @@ impl<'a> Channel<'a> {
         self.expect(&format!("rollout start {} --wait", self.name), code, texts)
     }
 
-    /// Where the channel's files are.
+    /// The path of the folder that holds the channel's migration files.
     pub fn folder(&self) -> String {
         self.dir.path().display().to_string()
     }
@@ -138,7 +139,8 @@ impl<'a> Channel<'a> {
         try_join_all(slugs.iter().map(onboard)).await.map(drop)
     }
 
-    /// Runs a command, and checks its exit code and parts of its output. Lines that were wrapped are joined.
+    /// Runs a command, and checks that it exits with `code` and prints each of `texts`. Wrapped lines are joined
+    /// before the search.
     pub fn expect(&self, command: &str, code: i32, texts: &[&str]) -> Result<String> {
         let (got, output) = self.admin.code_and_output(&format!("{command} --timeout 120s"))?;
         println!("$ reeve {command}\n{output}");
@@ -150,7 +152,7 @@ impl<'a> Channel<'a> {
         Ok(joined)
     }
 
-    /// Repeats a command that changes nothing until its JSON output passes the check.
+    /// Repeats a read-only command until its JSON output satisfies `holds`.
     pub async fn eventually(&self, command: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
         until(command, TIMEOUT, async || {
             let output = self.admin.run(&format!("{command} -o json"))?;
@@ -189,7 +191,7 @@ impl<'a> Channel<'a> {
         Ok(())
     }
 
-    /// An open transaction of the tenant's that has written to `patient`.
+    /// Begins a transaction with the tenant's login, inserts a row into `patient`, and leaves the transaction open.
     pub async fn long_transaction(&self, slug: &str) -> Result<Transaction<'static, Postgres>> {
         let mut transaction = self.pool(slug).await?.begin().await?;
         let insert = sqlx::query("INSERT INTO patient (name) VALUES ('slow')");
@@ -197,7 +199,7 @@ impl<'a> Channel<'a> {
         Ok(transaction)
     }
 
-    /// Returns when the tenant's migration waits for a lock.
+    /// Waits until the tenant's migration is blocked on a lock.
     pub async fn wait_blocked(&self, slug: &str) -> Result<()> {
         let blocked = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                        AND application_name = 'reeve-migrate' AND wait_event_type = 'Lock'";
@@ -206,7 +208,7 @@ impl<'a> Channel<'a> {
     }
 }
 
-/// Resolves the tenant each time, as an application does for each request.
+/// Returns the tenant's connection pool. Every call resolves the tenant again, as an application does for each request.
 pub async fn pool(service: &reeve_client::Fleet, slug: &str) -> Result<PgPool> {
     let resolution = service.resolve(&Selector::domain(&domain(slug))?).await?;
     Ok(service.pool(&resolution, Access::Write).await?)
@@ -216,7 +218,8 @@ fn domain(slug: &str) -> String {
     format!("{slug}.example")
 }
 
-/// The bin folder of a conda-forge environment. `None` if it cannot be installed here.
+/// Installs packages from conda-forge into an environment, and returns the environment's `bin` folder. Returns `None`
+/// if the packages cannot be installed on this machine.
 pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/conda_package.sh");
     let found = std::process::Command::new(script).args(name_and_packages).output()?;
@@ -224,7 +227,7 @@ pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
     Ok(Some(String::from_utf8(found.stdout)?.trim().to_owned()).filter(|_| found.status.success()))
 }
 
-/// Combines all errors into one, so that one case does not hide the others.
+/// Combines the errors of several test cases into one error, so that the first failure does not hide later failures.
 pub fn all_of(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     ensure!(failures.is_empty(), "{failures:?}");

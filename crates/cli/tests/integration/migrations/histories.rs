@@ -1,4 +1,5 @@
-//! Imports that read each migration tool's history table, and channels whose migrations are repaired or squashed.
+//! Tests that an import reads the history table of each migration tool. Also tests channels whose migrations are
+//! repaired or squashed.
 
 use std::fs;
 use std::process::Command;
@@ -26,7 +27,7 @@ fn push(app: &Channel<'_>, files: &[(&str, &str)], flags: &str, code: i32, texts
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn imported_squashed_and_repaired_histories_run_no_migration_twice_and_skip_none() -> Result<()> {
+async fn each_migration_runs_exactly_once_after_an_import_a_squash_or_a_repair() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     for tool in &TOOLS {
         by_its_history(&fleet, tool).await.context(tool.layout)?;
@@ -39,7 +40,8 @@ async fn imported_squashed_and_repaired_histories_run_no_migration_twice_and_ski
     fleet.shutdown().await
 }
 
-/// A migration tool, with the paths of three migrations a, b and c, and history rows that mark a and c as applied.
+/// The test data for one migration tool. `paths` names the files of three migrations: `a`, `b` and `c`. `rows` fills
+/// the tool's history table, and marks `a` and `c` as applied.
 struct Tool {
     layout: Layout,
     paths: [&'static str; 3],
@@ -72,7 +74,8 @@ const TOOLS: [Tool; 9] = [
         rows: "VALUES (1, '', now(), true, '', 0), (3, '', now(), true, '', 0)",
         failed: "(2, '', now(), false, '', 0)",
     },
-    // golang-migrate stores only the latest version, so its history cannot have a gap. Here a and b are applied.
+    // golang-migrate stores only the latest version, so its history cannot skip `b`. Mark `a` and `b` as applied
+    // instead.
     Tool {
         layout: Layout::GolangMigrate,
         paths: ["1_a.up.sql", "2_b.up.sql", "3_c.up.sql"],
@@ -137,7 +140,8 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let command = import(name, name, &file.path().display().to_string());
     if !tool.failed.is_empty() {
-        // The dump also has a row that cannot be loaded. The error shows that the history is checked before the rows.
+        // Besides the failed migration, the dump has a data row that cannot be loaded. The error must be about the
+        // migration, which proves that the history is checked before the data is loaded.
         fs::write(file.path(), dump(", (NULL)", &format!(", {}", tool.failed)))?;
         app.expect(&command, 8, &["failed, and may be half-applied"])?;
     }
@@ -153,7 +157,8 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     app.expect_versions(&format!("{name}=3"))
 }
 
-/// In channel `late`, migration b was added after c. Channel `sorted` has the migrations in name order.
+/// In the channel `late`, migration `b` was pushed after `c`. The channel `sorted` has the same migrations in name
+/// order.
 async fn merged_late(fleet: &Fleet) -> Result<()> {
     let (b, c) = (runs("b"), format!("CREATE TABLE c (); {}", runs("c")));
     let files =
@@ -176,7 +181,8 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
     let mut pg_dump = Command::new("pg_dump");
     pg_dump.args(["-Fc", "--exclude-schema=_reeve", "-f", &path, &url]);
     ensure!(pg_dump.status()?.success());
-    // Unlike the dump, the live database also has Reeve's own migration table, with the version numbers of `sorted`.
+    // Import both from the dump and from the live database. Only the live database has Reeve's own migration table.
+    // That table numbers the versions as `sorted` does, which differs from `late`.
     for (slug, from) in [("from-file", path.as_str()), ("from-url", url.as_str())] {
         late.expect(&import(slug, "late", from), 0, &[])?;
         late.expect(&format!("tenant migrate {slug}"), 0, &[])?;
@@ -212,7 +218,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     app.expect_sql("two", "SELECT code FROM patient", "700").await?;
     app.expect("audit tail -o json", 0, &["repair V2__code to checksum"])?;
 
-    // V3 is pushed together with the baseline B3, which already includes it.
+    // V3 is pushed together with the baseline B3, which already includes the change of V3.
     let files = [
         ("V3__name.sql", "ALTER TABLE patient ADD name text;"),
         ("B3__all.sql", "CREATE TABLE patient (code int, name text);"),
@@ -273,7 +279,7 @@ async fn dump_grows(fleet: &Fleet) -> Result<()> {
     push(&app, &[("002_b.sql", &runs("b"))], "", 0, &[])?;
     app.expect("tenant migrate old", 0, &[])?;
 
-    // The team adopts a migration tool, and later squashes its migrations.
+    // The channel began with a schema dump. Switch it to the layout of sqlx, and later squash its first two migrations.
     let path = |name: &str| format!("{}/{name}", app.folder());
     fs::rename(path("structure.sql"), path("001_a.sql"))?;
     push(&app, &[("003_c.sql", &runs("c"))], "--layout sqlx", 0, &[])?;

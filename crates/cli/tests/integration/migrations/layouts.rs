@@ -85,7 +85,8 @@ pub async fn flyway_has_its_configuration(fleet: &Fleet) -> Result<()> {
     app.expect("schema show stock", 0, &["search path Stock, public", "callback afterMigrate"])?;
     app.expect("tenant migrate can-tho", 0, &[])?;
 
-    // The tenant's own login finds the tables by their unqualified names, and may only read the history.
+    // The tenant's own login finds the tables by their unqualified names. It may read the history table, but may not
+    // change it.
     let pool = app.pool("can-tho").await?;
     let seen =
         "SELECT (SELECT string_agg(name, ' ' ORDER BY id) FROM event) || ' ' || count(*) FROM schema_version";

@@ -30,6 +30,7 @@ async fn a_tenant_in_use_is_migrated_and_checked() -> Result<()> {
     fleet.shutdown().await
 }
 
+/// A rollout pauses when a migration fails. A rollout under load causes no error in the application's transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollouts_stop_at_failures_and_fail_no_transaction() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;

@@ -77,8 +77,8 @@ pub async fn waits_for_a_long_transaction(fleet: &Fleet) -> Result<()> {
 
     let started = app.admin.json("tenant migrate vinh --no-wait", 0)?;
     app.wait_blocked("vinh").await?;
-    // This insert gets through because the migration has a lock timeout. Otherwise it would queue behind the
-    // migration until the long transaction ends.
+    // This insert succeeds because the migration has a lock timeout. Without that timeout, the insert would wait
+    // behind the migration's lock request until the long transaction ends.
     let pool = app.pool("vinh").await?;
     let insert = sqlx::query("INSERT INTO patient (name) VALUES ('quick')").execute(&pool);
     tokio::time::timeout(TIMEOUT, insert).await??;
@@ -104,7 +104,8 @@ pub async fn drops_an_invalid_index(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(fleet, "indexes", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["da-lat"]).await?;
     app.sql("da-lat", "INSERT INTO patient (name) VALUES ('twin'), ('twin')").await?;
-    // A failed build must not leave an invalid index: IF NOT EXISTS would make a retry keep that index.
+    // A failed index build must not leave an invalid index. Otherwise a retry would skip the build because of `IF NOT
+    // EXISTS`, and the index would stay invalid.
     let unique = "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS patient_name ON patient (name);";
     app.push(&[("2_unique.sql", unique)])?;
     let output = app.expect("tenant migrate da-lat", 8, &["2_unique.sql:1", "23505"])?;
@@ -112,7 +113,7 @@ pub async fn drops_an_invalid_index(fleet: &Fleet) -> Result<()> {
     app.expect_sql("da-lat", INVALID_INDEXES, "0").await?;
     app.sql("da-lat", "DELETE FROM patient WHERE id = 2").await?;
 
-    // The index build is interrupted while it waits for a transaction, and is retried.
+    // Terminate the migration's session while the index build waits for a transaction. Reeve must retry the build.
     let long = app.long_transaction("da-lat").await?;
     let started = app.admin.json("tenant migrate da-lat --no-wait", 0)?;
     app.wait_blocked("da-lat").await?;

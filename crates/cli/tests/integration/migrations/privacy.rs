@@ -1,4 +1,5 @@
-//! No error or audit record carries a row's value off the database host, and the audit log shows who used a table.
+//! Tests that values from a tenant's rows do not leave the database host in error messages or audit records. Also
+//! tests that the audit log shows which user accessed a table.
 
 use std::path::Path;
 
@@ -43,7 +44,8 @@ const ERRORS: [&str; 28] = [
     "DO $$ BEGIN PERFORM name::int FROM patient; EXCEPTION WHEN OTHERS THEN RAISE 'failed: %', SQLERRM; END $$",
 ];
 
-/// Statements that a person might type. `{}` stands for a word of the planted value.
+/// Statements that a person might type. The test replaces each `{}` with a random word, and later checks that the word
+/// has not leaked.
 const STATEMENTS: [&str; 12] = [
     "SELECT id FROM patient WHERE name = \"{} {}\"",
     "SELECT id FROM patient WHERE name = {}",
@@ -72,8 +74,8 @@ async fn values_stay_on_the_host_and_the_use_of_tables_is_audited() -> Result<()
     fleet.shutdown().await
 }
 
-/// Generates random values to search for later. It records only the lowercase ASCII part of each word, because case
-/// folding and quoting leave that part unchanged.
+/// Generates random words that the test plants in rows and statements, and later searches for. Only the lowercase
+/// ASCII part of each word is recorded for the search, because case folding and quoting leave that part unchanged.
 struct Planter {
     random: StdRng,
     planted: Vec<String>,
@@ -101,14 +103,15 @@ impl Planter {
 
     fn find_in(&self, what: &str, bytes: &[u8]) -> Result<()> {
         let found = self.planted.iter().find(|word| memchr::memmem::find(bytes, word.as_bytes()).is_some());
-        ensure!(found.is_none(), "{what} holds {found:?}");
+        ensure!(found.is_none(), "{what} contains the planted word {found:?}");
         Ok(())
     }
 
-    /// Searches every file except PostgreSQL's own, and returns the number of files searched.
+    /// Searches the files below `path` for planted words, skipping PostgreSQL's data directories. Returns the number
+    /// of files searched.
     fn find_below(&self, path: &Path) -> Result<usize> {
         if path.is_file() {
-            // A file may be replaced at any time.
+            // Ignore read errors, because the running fleet may replace a file at any time.
             let bytes = std::fs::read(path).unwrap_or_default();
             return self.find_in(&path.display().to_string(), &bytes).map(|()| 1);
         }
@@ -152,8 +155,8 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     app.expect("tenant errors refused --reason import", 0, &[&row])?;
 
     for template in STATEMENTS {
-        // Most of these statements fail, but each reaches PostgreSQL's log: a superuser's statement before it runs,
-        // and a statement from `reeve query` together with its error.
+        // Most of these statements fail, but PostgreSQL logs all of them. It logs a superuser's statement before
+        // running it, and it logs a statement from `reeve query` together with the error.
         let _ = app.sql("planted", &planter.fill(template)).await;
         let mut query = app.admin.command("query --tenant planted");
         query.arg(planter.fill(template)).output()?;

@@ -5,7 +5,8 @@ use reeve_local::Fleet;
 
 use super::fixture::{Channel, all_of};
 
-/// Lists each table with the initials of the application's privileges on it, such as `a=SI` for SELECT and INSERT.
+/// A query that lists the application's privileges on each table, by their initials. For example, `a=SI` means that
+/// the application has SELECT and INSERT on the table `a`.
 const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(string_agg(left(p, 1), '')) \
     FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS p WHERE has_table_privilege(current_database(), c.oid, p)), ' ' ORDER BY relname) \
     FROM pg_class c WHERE relkind IN ('r', 'p') AND relnamespace = 'public'::regnamespace";
@@ -122,7 +123,8 @@ async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
     )
     .await?;
     app.create("old")?;
-    // Imitate a tenant from release 0.2, where the application kept a privilege that a migration had revoked.
+    // Imitate a tenant that was created by Reeve 0.2. In such a tenant, the application still has a privilege that a
+    // migration revoked.
     app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
     app.roll_out(
         &[("2_b.sql", "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;")],

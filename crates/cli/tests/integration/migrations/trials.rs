@@ -1,4 +1,4 @@
-//! Trial runs of pushes and imports on a scratch database, and a channel's options.
+//! Tests the trial runs that a push or an import makes on a scratch database. Also tests the options of a channel.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
@@ -6,7 +6,7 @@ use reeve_local::Fleet;
 use super::fixture::{Channel, PATIENT, all_of};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_and_dumps_are_tried_before_a_tenant_gets_them() -> Result<()> {
+async fn migrations_and_dumps_are_tested_on_a_scratch_database_first() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     all_of([
         a_push_is_tried(&fleet).await.context("a push"),
@@ -57,6 +57,8 @@ async fn a_push_is_tried(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
+/// With `--new-tenants after-rollout`, a new tenant is created at the previous version until the rollout has run. The
+/// tenant must get the repeatable files of that previous version.
 async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> {
     let view = |columns| format!("CREATE OR REPLACE VIEW v AS SELECT {columns} FROM patient;");
     let app = Channel::new(fleet, "held", &[("V1__a.sql", PATIENT), ("R__v.sql", &view("id"))]).await?;
@@ -71,7 +73,7 @@ async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> 
     app.expect("rollout start held --wait", 0, &[])?;
     app.expect_sql("held", "SELECT count(x) FROM v", "0").await?;
 
-    // The trial runs a new migration even if a baseline in the same push covers it.
+    // The trial must run the new migration V3, even though the baseline B3 in the same push already includes version 3.
     app.push_with(
         &[("V3__c.sql", "DROP TABLE absent;"), ("B3__all.sql", "CREATE TABLE patient (id int, x int);")],
         "",
@@ -81,6 +83,7 @@ async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> 
     .map(drop)
 }
 
+/// A new tenant that is created at the previous version must also get the seed files of that version.
 async fn a_held_version_keeps_its_seeds(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "seeded").await?;
     let flags = format!("--seed {}/seed.sql --new-tenants after-rollout --no-trial", app.folder());

@@ -1,4 +1,5 @@
-//! Renames a column by expand, backfill and contract while an application writes to every tenant.
+//! Renames a column while an application writes to every tenant. The rename takes three migrations: expand (add the
+//! new column), backfill (copy the values), and contract (drop the old column).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -25,7 +26,7 @@ const BACKFILL: &str = "
     ALTER TABLE patient ADD CONSTRAINT has_full_name CHECK (full_name IS NOT NULL) NOT VALID;
     ALTER TABLE patient VALIDATE CONSTRAINT has_full_name;";
 const CONTRACT: &str = "ALTER TABLE patient ALTER full_name SET NOT NULL, DROP name;";
-/// What each release of the application runs in one transaction.
+/// For each release of the application, the statements that it runs in one transaction.
 const RELEASES: [[&str; 2]; 3] = [
     ["INSERT INTO patient (name) VALUES ('new')", "UPDATE patient SET name = name WHERE id = 1"],
     [
@@ -40,7 +41,7 @@ const RELEASES: [[&str; 2]; 3] = [
 
 #[derive(Default)]
 struct Application {
-    /// An index into `RELEASES`; past its end the writers stop.
+    /// The current release, as an index into `RELEASES`. The writers stop when the index is out of range.
     release: AtomicUsize,
     commits: [AtomicUsize; TENANTS.len()],
 }
@@ -76,7 +77,7 @@ pub async fn expand_backfill_and_contract(fleet: &Fleet) -> Result<()> {
 }
 
 impl Application {
-    /// Ends at the first error; nothing is retried.
+    /// Runs the current release's transaction on one tenant in a loop. Returns at the first error, without retrying.
     async fn write(self: Arc<Application>, service: reeve_client::Fleet, tenant: usize) -> Result<()> {
         while let Some(statements) = RELEASES.get(self.release.load(SeqCst)) {
             let mut transaction = fixture::pool(&service, TENANTS[tenant]).await?.begin().await?;
@@ -90,7 +91,8 @@ impl Application {
         Ok(())
     }
 
-    /// Waits for new commits in every tenant. After that, no transaction of an earlier release is running.
+    /// Waits for several new commits in every tenant. Each tenant has a single writer, so the new commits prove that
+    /// no transaction of an earlier release is still running.
     async fn wait_for_commits(&self, writers: &mut JoinSet<Result<()>>) -> Result<()> {
         let counts = || self.commits.iter().map(|commits| commits.load(SeqCst));
         let before: Vec<usize> = counts().collect();

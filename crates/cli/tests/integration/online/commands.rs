@@ -1,4 +1,5 @@
-//! What operators see and choose: dry runs, the fallback to an offline move, and when the switch happens.
+//! Tests the operator's commands for online moves: dry runs, the fallback to an offline move, and the choice of when
+//! the tenant switches to the target.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{
 use crate::console::person::Person;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dry_runs_show_how_tenants_would_move_and_a_drain_does_the_same() -> Result<()> {
+async fn a_drain_moves_each_tenant_as_the_dry_run_predicted() -> Result<()> {
     let fleet = two_groups().start().await?;
     let app = with_tenant(&fleet).await?;
     app.onboard_movable("vinh").await?;
@@ -28,7 +29,7 @@ async fn dry_runs_show_how_tenants_would_move_and_a_drain_does_the_same() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_waits_for_a_manual_switch_or_for_the_window() -> Result<()> {
+async fn an_online_move_waits_for_a_manual_switch_or_the_maintenance_window() -> Result<()> {
     let fleet = two_groups().start().await?;
     let app = with_tenant(&fleet).await?;
     cancel(&app).await.context("cancel")?;
@@ -39,7 +40,8 @@ async fn a_copy_waits_for_a_manual_switch_or_for_the_window() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// A word in the message that explains why a tenant cannot move online after [`add_obstacle`].
+/// The name of the schema that [`add_obstacle`] creates. A tenant with this schema cannot move online, and the message
+/// that explains why contains this name.
 pub(super) const OBSTACLE: &str = "_reeve_move";
 
 pub(super) async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> {
@@ -81,7 +83,7 @@ async fn dry_runs(app: &Hospitals<'_>) -> Result<()> {
 }
 
 async fn limits_prevent_an_offline_move(app: &Hospitals<'_>) -> Result<()> {
-    // The pause of an offline move is estimated from the size, which a backup measures.
+    // The pause of an offline move is estimated from the tenant's size. Take a backup, which measures that size.
     app.back_up("vinh").await?;
     let limited = "tenant move vinh --to eu --max-pause 4s";
     app.expect(&format!("{limited} --dry-run"), 4, &["exceeds --max-pause", OBSTACLE])?;
@@ -126,7 +128,7 @@ async fn manual_switch_and_back(app: &Hospitals<'_>) -> Result<()> {
     app.expect("tenant status hue", 0, &["from vn-1 to eu-1, online", "ready: lag", "waits for"])?;
     app.expect("tenant switch hue --dry-run", 0, &["would switch"])?;
 
-    // These rows are newer than the dump that the copy began with.
+    // The move has already taken its initial dump, so these rows can reach the target only by replication.
     app.admit("hue", 7).await?;
     let at_switch = app.digest("hue").await?;
     expect_group(app, "hue", SOURCE)?;
@@ -151,7 +153,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
     app.expect("rollout start app", 0, &[])?;
-    // Wait long enough for the rollout to migrate the tenant, which it must not do during the move.
+    // The rollout must not migrate the tenant during the move. Wait long enough that such a migration would show.
     tokio::time::sleep(Duration::from_secs(2)).await;
     app.expect_versions("hue=1")?;
     ensure!(operation(app, &started.id).await?.state() == State::Running);

@@ -1,4 +1,5 @@
-//! A killed `reeve rollout exec`, a lost primary, and tenants that are restored or moved.
+//! Tests `reeve rollout exec` when the command is killed, when the primary is lost, and when a tenant is restored or
+//! moved.
 
 use anyhow::{Context, Result};
 use reeve_local::Fleet;

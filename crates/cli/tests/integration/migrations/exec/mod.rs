@@ -12,7 +12,7 @@ use reeve_local::{Fleet, until};
 use super::fixture::{Channel, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_teams_own_tool_migrates_the_template_and_each_tenant() -> Result<()> {
+async fn an_external_tool_migrates_the_template_and_each_tenant() -> Result<()> {
     let builder = Fleet::builder().nodes(1).regions(["vn", "eu"]);
     let fleet = builder.direct().start().await?;
     scripts::all(&fleet).await?;
@@ -33,7 +33,8 @@ impl Channel<'_> {
         check(self.exec_command(flags, &["sh", "-ec", script]).output()?, code, texts)
     }
 
-    /// Starts `rollout exec` with a script, and returns once the script is in `pg_sleep` in this tenant's database.
+    /// Starts `rollout exec` with a script. Returns once the script is running `pg_sleep` in the database of the tenant
+    /// `slug`.
     async fn exec_until_asleep(&self, flags: &str, script: &str, slug: &str) -> Result<Child> {
         let child = self.exec_command(flags, &["sh", "-ec", script]).spawn()?;
         self.wait_sleepers(slug, "1").await?;
@@ -47,7 +48,7 @@ impl Channel<'_> {
     }
 }
 
-/// Checks the exit code and parts of the output, in which wrapped lines are joined.
+/// Checks that the command exited with `code` and printed each of `texts`. Wrapped lines are joined before the search.
 fn check(ran: Output, code: i32, texts: &[&str]) -> Result<String> {
     let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
     println!("$ reeve rollout exec\n{output}");

@@ -1,4 +1,5 @@
-//! `reeve rollout exec` in two regions: failures, interruptions, and the limits of the login that the script gets.
+//! Tests `reeve rollout exec` in two regions: failing scripts, interruptions, and the restrictions on the database
+//! login that a script receives.
 
 use std::fs;
 
@@ -42,7 +43,8 @@ fn bad_first_versions(app: &Channel<'_>) -> Result<()> {
     app.expect("schema show code", 3, &[]).map(drop)
 }
 
-/// The second version fails on one tenant's rows, after it has committed a table in a new schema.
+/// The script of the second version commits a table in a new schema, and then creates a unique index. The index fails
+/// for the canary tenant, which has duplicate rows.
 async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     let passwords = format!("{}/passwords", app.folder());
     let script = format!(

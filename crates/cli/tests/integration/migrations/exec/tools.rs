@@ -1,4 +1,4 @@
-//! Django and TypeORM, with the projects in `tests/interop/migrations`.
+//! Tests `reeve rollout exec` with Django and TypeORM. The sample projects are in `tests/interop/migrations`.
 
 use std::process::{Command, Stdio};
 
@@ -11,7 +11,7 @@ use super::check;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn django_and_typeorm_migrate_old_tenants_and_serve_new_ones() -> Result<()> {
+async fn django_and_typeorm_migrations_apply_to_existing_and_new_tenants() -> Result<()> {
     let builder = Fleet::builder().nodes(1).regions(["vn", "eu"]);
     let fleet = builder.direct().start().await?;
     django(&fleet).await.context("Django")?;
@@ -56,7 +56,7 @@ async fn typeorm(fleet: &Fleet) -> Result<()> {
     app.expect_sql("typeorm-new", "SELECT count(*) FROM migrations", "2").await
 }
 
-/// Adds a sale of 5 with the tenant's own login.
+/// Inserts a row with the amount 5 into `table`, using the tenant's own login.
 async fn sell(app: &Channel<'_>, slug: &str, table: &str) -> Result<()> {
     let insert = sqlx::AssertSqlSafe(format!("INSERT INTO {table} (amount) VALUES (5)"));
     sqlx::raw_sql(insert).execute(&app.pool(slug).await?).await?;

@@ -1,4 +1,5 @@
-//! Online moves that fail, wait or resume. Each leaves the tenant working on the source, or complete on the target.
+//! Tests online moves that fail, wait or resume. After each move, the tenant either still works on the source, or is
+//! on the target with all its data.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const CAN_CONNECT: &str =
     "SELECT has_database_privilege(current_database() || '_a', current_database(), 'CONNECT')";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result<()> {
+async fn a_failed_or_cancelled_online_move_leaves_the_tenant_on_the_source() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(two_groups()).start().await?;
     let app = with_tenant(&fleet).await?;
@@ -28,7 +29,8 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "column").await?;
     expect_working(&app).await.context("after DDL")?;
 
-    // Change the schema after the source has closed to clients. Only the switch's final check can detect that.
+    // Change the schema after the move has closed the source to clients. Only the final check of the switch can
+    // detect such a late change.
     failpoints.set("follow_changes forward closed")?;
     let moving = start_move(&app, "hue --to eu").await?;
     failpoints.reached().await?;
@@ -46,7 +48,7 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     failpoints.release()?;
     let differences = "index public.patient_name_idx is missing; table ward.visit has rows that differ";
     app.undone(moving, "COPY_DIFFERS", differences).await?;
-    expect_working(&app).await.context("after a wrong copy")?;
+    expect_working(&app).await.context("after a copy that differs from the source")?;
 
     failpoints.set(BEFORE_REPORT)?;
     let moving = start_move(&app, "hue --to eu").await?;
@@ -70,13 +72,13 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.undone(moving, "CANCELLED", "").await?;
     let left = "SELECT string_agg(substr(datname, 15, 5), ' ') FROM pg_database WHERE datname ~ '^t_'";
     let left = fleet.postgres(SOURCE)?.ask("postgres", left).await?;
-    ensure!(left == "_old_", "only the first move's database must stay: {left}");
+    ensure!(left == "_old_", "expected only the old database that the first move kept: {left}");
     drop(app);
     fleet.shutdown().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Result<()> {
+async fn a_move_survives_restarts_and_closing_the_source_causes_no_isolation_finding() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let checks = "[isolation]\nevery_s = 1\nprobe_every_s = 1\n[health]\nevery_s = 1";
     let builder = two_groups().agent_settings(toml::from_str(checks)?);
@@ -116,7 +118,8 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     failpoints.reached().await?;
     ensure!(long.commit().await.is_err(), "the transaction outlived the switch");
 
-    // Keep the source closed for several rounds of isolation probes and health checks. None may report a problem.
+    // Keep the source closed to clients for several rounds of isolation probes and health checks. These checks must
+    // not report the closed source as a problem.
     tokio::time::sleep(Duration::from_secs(6)).await;
     app.expect_sql(TENANT, CAN_CONNECT, "f").await?;
     let report = app.admin.json("isolation report --closed", 0)?;
@@ -160,6 +163,6 @@ async fn expect_working(app: &Hospitals<'_>) -> Result<()> {
     app.admit(TENANT, 1).await?;
     let identities = "SELECT count(*) FROM pg_class WHERE relreplident = 'f'";
     app.expect_sql(TENANT, identities, "0").await?;
-    // Retry, because a failed move ends before the target has cleaned up.
+    // Retry, because the operation of a failed move can end before the cleanup on the target has finished.
     until("no leftovers", TIMEOUT, async || expect_no_leftovers(app, TENANT).await.map(Some)).await
 }

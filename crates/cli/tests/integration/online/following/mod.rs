@@ -1,4 +1,5 @@
-//! What reaches the target of an online move while the tenant writes, and what its switch waits for.
+//! Tests that an online move copies every change to the target while the application keeps writing. Also tests that
+//! the switch to the target waits for open transactions.
 
 mod faults;
 
@@ -39,7 +40,7 @@ CREATE MATERIALIZED VIEW emptied AS SELECT 1 AS one;
 CREATE MATERIALIZED VIEW filled AS SELECT 2 AS two WITH NO DATA;
 "#;
 
-/// One transaction of the load, which changes every table.
+/// The transaction that [`Load`] repeats. It changes every table of the application.
 const WRITE: &str = r#"
 INSERT INTO patient (name, scan) VALUES (E'Lan\t\\N\n', repeat(md5(random()::text), 200));
 UPDATE patient SET visits = visits + 1 WHERE id IN (SELECT min(id) FROM patient);
@@ -52,7 +53,8 @@ INSERT INTO queue VALUES (currval('patient_id_seq'));
 INSERT INTO "Cache; ""x""" (value) VALUES (E'a\tb');
 SELECT currval('patient_id_seq')"#;
 
-/// Changes to make just before the switch pauses the clients. The move can copy these only during that pause.
+/// Changes that the tests make just before the switch pauses the clients. The move can copy changes of these kinds
+/// only during that pause.
 const LAST_MOMENT: &str = r#"
 REFRESH MATERIALIZED VIEW CONCURRENTLY census; REFRESH MATERIALIZED VIEW emptied WITH NO DATA; REFRESH MATERIALIZED VIEW filled;
 SELECT setval('ticket', 700, false); DELETE FROM "Cache; ""x""" WHERE id % 2 = 0"#;
@@ -74,7 +76,7 @@ UNION ALL SELECT 'large object', oid::bigint, md5(lo_get(oid)) FROM pg_largeobje
 ORDER BY 1, 2"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_arrives_under_load_and_a_long_transaction_aborts_a_switch_attempt() -> Result<()> {
+async fn all_data_is_moved_under_load_and_a_long_transaction_aborts_a_switch_attempt() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let builder = two_groups().agent_settings(toml::from_str("isolation.probe_every_s = 2")?);
     let fleet = failpoints.enable(builder).start().await?;
@@ -195,8 +197,10 @@ async fn with_tenant<'a>(fleet: &'a Fleet, flags: &str) -> Result<Channel<'a>> {
     Ok(app)
 }
 
-/// Starts a move, and returns its id. [`WRITE`] starts to truncate only after the move has taken its dump, because
-/// the dump would block `TRUNCATE`.
+/// Starts a move, and returns its id.
+///
+/// [`WRITE`] runs `TRUNCATE` only while the table `truncating` has a row. This function keeps that table empty until
+/// the move has taken its dump, because the dump would block `TRUNCATE`.
 async fn start(app: &Channel<'_>, failpoints: &Failpoints, flags: &str) -> Result<String> {
     let pool = app.pool("hue").await?;
     sqlx::query("DELETE FROM truncating").execute(&pool).await?;
@@ -213,7 +217,7 @@ fn is_ready(progress: &v1::MoveProgress) -> bool {
     progress.phase() == v1::MovePhase::Ready
 }
 
-/// Waits until the move's progress passes a check. Fails at once if the move ends first.
+/// Waits until the move's progress satisfies `holds`. Fails at once if the move ends first.
 async fn wait_for(
     app: &Channel<'_>,
     id: &str,
@@ -241,12 +245,14 @@ async fn done(app: &Channel<'_>, id: &str) -> Result<String> {
     Ok(format!("{:?}", ended.steps).replace("\\'", "'"))
 }
 
-/// A service that writes continuously. Holds the ids of the patients whose commits were acknowledged.
+/// Simulates a service that writes continuously. Stores the id of each inserted patient once the server has
+/// acknowledged the commit.
 #[derive(Default)]
 struct Load(Mutex<Vec<i64>>);
 
 impl Load {
-    /// Writes until `work` ends. A write may fail only because the source is closed.
+    /// Keeps writing until `work` ends. Fails if PostgreSQL returns an error for a write, unless the error means that
+    /// the move has closed the source to clients.
     async fn during<T>(&self, app: &Channel<'_>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let service = app.service.clone();
         let (send, mut acknowledged) = tokio::sync::mpsc::unbounded_channel();
@@ -281,7 +287,7 @@ impl Load {
         self.0.lock().len()
     }
 
-    /// A query for the number of acknowledged patients that are missing.
+    /// Returns a query that counts lost writes: patients whose commit was acknowledged, but who are not in the table.
     fn missing(&self) -> String {
         let ids = self.0.lock();
         assert!(ids.len() > 10, "only {} writes succeeded", ids.len());

@@ -1,4 +1,5 @@
-//! However an import ends, the source is left as it was, or closed with a message that says what to check.
+//! Tests online imports that fail or are interrupted. Afterwards, the source database is either unchanged, or it stays
+//! closed to clients and the CLI prints what the operator should check.
 
 use std::process::Command;
 
@@ -15,7 +16,7 @@ use crate::migrations::fixture::Channel;
 use crate::online::{Failpoints, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_that_is_stopped_before_the_switch_leaves_nothing() -> Result<()> {
+async fn an_import_that_is_stopped_before_the_switch_is_fully_undone() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let app = channel(&fleet).await?;
     let old = OldServer::start(LOGICAL)?;
@@ -43,8 +44,9 @@ async fn an_import_that_is_stopped_before_the_switch_leaves_nothing() -> Result<
         ("INSERT INTO flyway_schema_history VALUES (2)", "", "migration history"),
         (wal, "--max-retained-wal 20MB", "--max-retained-wal"),
     ] {
-        // Keep a transaction open, so that the slot retains all later WAL and can exceed the limit.
         let (running, _) = follow(&app, &old, flags).await?;
+        // Keep a transaction open on the source. The replication slot then retains all later WAL, so that the last
+        // case can exceed `--max-retained-wal`.
         let mut open = PgConnection::connect(&old.url()).await?;
         sqlx::raw_sql("BEGIN; INSERT INTO event VALUES (0, '')").execute(&mut open).await?;
         old.sql(DATABASE, sql)?;
@@ -98,7 +100,8 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
     let old = OldServer::start(LOGICAL)?;
     old.create_customer("")?;
 
-    // The importing role cannot end a superuser's session, so the source is not closed while there is one.
+    // The import's role cannot terminate a superuser's session. The import therefore does not close the source while
+    // a superuser is connected.
     let (running, id) = follow(&app, &old, "").await?;
     let url =
         format!("postgresql:///{DATABASE}?host={}&port={}&user=postgres", old.folder().display(), old.port);
@@ -144,7 +147,7 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
     fleet.shutdown().await
 }
 
-/// Starts an import, and waits until it could switch.
+/// Starts an import with `--switch manual`, and waits until the import is ready to switch.
 async fn follow(app: &Channel<'_>, old: &OldServer, flags: &str) -> Result<(Running, String)> {
     let mut running =
         Running::start(&mut import(app, "acme", &old.url(), &format!("--switch manual {flags}")))?;

@@ -4,11 +4,13 @@
 //! cargo bench -p reeve-client --bench checkout
 //! ```
 //! Each call acquires and releases a connection, with or without a statement in between. A fleet's pool resets each
-//! released session in the background, in one round trip. `sqlx, reset` adds the same reset to a plain pool, to
-//! separate its cost from the rest. The three variants otherwise have the same settings. They are interleaved because
-//! the machine's speed varies, so compare their ratios and not their absolute times.
+//! released session in the background, in one round trip. The third variant, `sqlx, reset`, adds the same reset to a
+//! plain pool, which shows what the reset alone costs. The three variants otherwise have the same settings.
+//!
+//! The machine's speed varies during a run, so the variants are interleaved. Compare their ratios, not their absolute
+//! times.
 
-#![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
+#![allow(clippy::unwrap_used, reason = "a benchmark should panic on any error")]
 
 #[path = "../tests/integration/support/mod.rs"]
 mod support;
@@ -42,7 +44,8 @@ enum Work {
 }
 
 impl Source {
-    /// Acquires a connection. With a fleet, it first resolves the tenant and gets its pool, as a service would.
+    /// Acquires a connection. The `Fleet` variant first resolves the tenant and gets the tenant's pool, as a service
+    /// would.
     async fn call(&self, work: Work) {
         let pool = match self {
             Source::Bare(pool) => pool.clone(),

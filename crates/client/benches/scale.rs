@@ -4,10 +4,11 @@
 //! cargo bench -p reeve-client --bench scale                      # 10 000 tenants, 300 databases, 500 connections
 //! cargo bench -p reeve-client --bench scale -- --databases 1000  # 7.6 MB of disk each
 //! ```
-//! Every tenant has its own role, but shares a database with other tenants. Pools are still per tenant, and each call
-//! checks its session's database and role. The cost of many databases to PostgreSQL is not measured.
+//! Every tenant has its own role and its own pool, and each call checks its session's database and role. Unlike in
+//! production, several tenants share a database, so the benchmark does not measure how PostgreSQL copes with one
+//! database per tenant.
 
-#![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
+#![allow(clippy::unwrap_used, reason = "a benchmark should panic on any error")]
 
 #[path = "../tests/integration/support/mod.rs"]
 mod support;
@@ -19,7 +20,7 @@ use support::Cluster;
 use support::load::{LoadGenerator, LoadSize};
 use support::postgres::Server;
 
-/// Pairs of connections per pool and number of callers.
+/// Each variant is `(connections per pool, number of callers)`.
 const VARIANTS: [(u32, usize); 4] = [(1, 64), (1, 400), (4, 64), (4, 400)];
 
 fn number(arguments: &[String], name: &str, default: usize) -> usize {

@@ -6,9 +6,15 @@
 //! GET  /visits     the hospital's latest visits
 //! POST /visits     {"mrn": "CR-0001", "family_name": "Lê", "given_name": "Lan", "reason": "fever"}
 //! ```
-//! It reads `CLINIC_NODES` (`host:port`, separated by commas), `CLINIC_CERT`, `CLINIC_KEY` and `CLINIC_ROOT` (the
-//! service's certificate files), and `CLINIC_LISTEN`. With `CLINIC_ISSUER` and `CLINIC_JWKS` (a file), a request may carry
-//! a token from that issuer for the audience `clinic`. Its claim `tid` must then name the same hospital as the host.
+//! The service reads these environment variables:
+//!
+//! - `CLINIC_NODES`: the registry nodes as `host:port`, separated by commas.
+//! - `CLINIC_CERT`, `CLINIC_KEY` and `CLINIC_ROOT`: the service's certificate files.
+//! - `CLINIC_LISTEN`: the address to listen on.
+//! - `CLINIC_ISSUER` and `CLINIC_JWKS` (optional): a token issuer, and the file with its public keys.
+//!
+//! If an issuer is set, a request may carry a token from that issuer for the audience `clinic`. The token's `tid`
+//! claim must then name the same hospital as the request's host name.
 
 use std::{env, fs, sync::Arc};
 
@@ -67,7 +73,7 @@ fn identity() -> Result<IdentityFiles, Anything> {
     Ok(IdentityFiles::new(cert?, key?, root?))
 }
 
-/// Selects the hospital by host. If the request has a token, it must name the same hospital.
+/// Selects the hospital by host. If the request has a token, the token must name the same hospital.
 fn select() -> Result<Select, Anything> {
     let (name, jwks) = match (setting("CLINIC_ISSUER"), setting("CLINIC_JWKS")) {
         (Err(_), Err(_)) => return Ok(Select::domain()),

@@ -1,4 +1,4 @@
-//! Commits a transaction, and reports whether it was committed, was not, or may have been.
+//! Commits a transaction, and reports one of three outcomes: committed, not committed, or unknown.
 
 use std::{cell::Cell, io, sync::LazyLock, time::Duration};
 
@@ -14,9 +14,13 @@ use tracing::{
     span,
 };
 
-/// Runs before COMMIT, for two reasons. It fails if the transaction has already failed, whereas COMMIT would roll back
-/// and report success. And it runs the deferred triggers now, so that they cannot warn during COMMIT. Any warning then
-/// comes from PostgreSQL itself, and need not be recognized by its text, which may be translated.
+/// This SQL runs just before COMMIT, for two reasons.
+///
+/// First, it returns an error if the transaction has already failed. COMMIT would roll back and report success.
+///
+/// Second, it runs the deferred triggers early, so that they cannot raise warnings during COMMIT. Any warning during
+/// COMMIT then comes from PostgreSQL itself. That saves [`commit`] from matching the warning's text, which the server
+/// may have translated.
 const PREPARE: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL client_min_messages = warning";
 
 /// Why [`commit`] did not succeed.
@@ -26,27 +30,31 @@ pub enum CommitError {
     /// The transaction had no effect, so it is safe to run it again.
     #[error("the transaction was not committed")]
     NotCommitted(#[source] sqlx::Error),
-    /// The transaction may have been committed. Find out from the data before you run it again.
+    /// The transaction may have been committed. Before you run it again, query the data to see whether it took effect.
     #[error("the outcome of the commit is unknown: {reason}")]
     OutcomeUnknown { reason: &'static str, source: Option<sqlx::Error> },
 }
 
-/// Commits a transaction within `timeout`. `Ok` means that it has reached the standbys that the group's durability requires.
+/// Commits a transaction within `timeout`. `Ok` means that the commit has reached as many standbys as the group's
+/// durability setting requires.
 ///
-/// sqlx's own `commit` returns `Ok` when the wait for those standbys was cancelled, although a failover may still undo
-/// the transaction. This function never retries and never cancels a statement. It costs one more round trip.
+/// If PostgreSQL's wait for those standbys is cancelled, a failover may still undo the transaction. sqlx's own
+/// `commit` returns `Ok` in that case, but this function returns [`CommitError::OutcomeUnknown`]. It takes one more
+/// round trip than sqlx's `commit`. It never retries and never cancels a statement.
 ///
-/// sqlx exposes PostgreSQL's warnings only as `tracing` events, so COMMIT runs under a subscriber of its own. A program
-/// that reads `tracing` events through the `log` crate needs tracing's feature `log-always` to keep getting them.
+/// PostgreSQL reports a cancelled wait with a warning, and sqlx exposes warnings only as `tracing` events. This
+/// function therefore runs COMMIT under its own `tracing` subscriber. Once a subscriber has been set, `tracing` stops
+/// forwarding events to the `log` crate. If your program relies on that forwarding, enable the `log-always` feature of
+/// `tracing`.
 pub async fn commit(
     mut transaction: Transaction<'static, Postgres>,
     timeout: Duration,
 ) -> Result<(), CommitError> {
     if STATIC_MAX_LEVEL < LevelFilter::WARN {
-        let why = "a max_level feature of tracing hides PostgreSQL's warnings; allow the level warn";
+        let why = "a max_level feature of the tracing crate hides PostgreSQL's warnings; keep the warn level enabled";
         return Err(CommitError::NotCommitted(sqlx::Error::Configuration(why.into())));
     }
-    // `Duration::MAX` would overflow.
+    // Cap the timeout, because adding `Duration::MAX` to an `Instant` would overflow.
     let deadline = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
     timeout_at(deadline, transaction.execute(PREPARE))
         .await
@@ -70,7 +78,8 @@ pub async fn commit(
     Err(CommitError::OutcomeUnknown { reason, source })
 }
 
-/// PostgreSQL raises ERROR only before it writes the commit record. FATAL and PANIC may come after it.
+/// Whether the error proves that the transaction was rolled back. PostgreSQL raises ERROR only before it writes the
+/// commit record, but it may raise FATAL or PANIC afterwards.
 fn is_rollback(error: &sqlx::Error) -> bool {
     let error = error.as_database_error();
     let error = error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
@@ -81,8 +90,9 @@ tokio::task_local! {
     static WARNED: Cell<bool>;
 }
 
-/// The second dispatcher is never used. While only one subscriber exists, tracing treats it as the global one, and
-/// would permanently disable the warning's callsite if the first warning occurred outside a commit.
+/// The second dispatcher is never used, but it must exist. With only one subscriber, `tracing` assumes that this
+/// subscriber is the global one. If sqlx then logged its first warning outside a commit, `tracing` would find no
+/// interested subscriber, and would disable that callsite permanently.
 static DISPATCH: LazyLock<[Dispatch; 2]> = LazyLock::new(|| [WarningDetector; 2].map(Dispatch::new));
 
 /// Sets [`WARNED`] when PostgreSQL sends a warning.

@@ -1,11 +1,11 @@
 //! Everything that depends on tonic: clients for the registry, and tenant selection for a service's own tonic server.
 //!
-//! Nothing outside this module exposes a tonic type or one generated for tonic. Code that avoids this module is
-//! unaffected if tonic, which is in maintenance mode, is replaced.
+//! tonic is in maintenance mode and may have to be replaced. For that reason, only this module exposes tonic's types
+//! or types generated for tonic. Code that avoids this module would be unaffected by a replacement.
 //!
 //! # Tenants in a tonic server
-//! A [`TenantLayer`](crate::TenantLayer) around a service finds the tenant, or rejects the call, before a method runs. Where
-//! only an interceptor fits, use a [`TenantInterceptor`]. In both cases a method gets its tenant from [`tenant`]:
+//! A [`TenantLayer`](crate::TenantLayer) around a service finds the tenant, or rejects the call, before a method runs.
+//! If you cannot use a layer, use a [`TenantInterceptor`]. In both cases a method gets its tenant from [`tenant`]:
 //!
 //! ```
 //! # use reeve_client::grpc::v1::{EmptyRequest, EmptyResponse};

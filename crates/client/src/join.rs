@@ -1,4 +1,4 @@
-//! Obtains the first certificate with a join token, and verifies it against the pinned root.
+//! Uses a join token to obtain a first certificate, and verifies the certificate against the root that the token pins.
 //!
 //! If the response is lost, repeat the same request; the registry returns the same certificate.
 
@@ -20,7 +20,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A certificate that chains to the pinned root and matches the requesting key.
 #[non_exhaustive]
 pub struct Joined {
-    /// Ready for use; the same chain, key and root as below.
+    /// Ready-to-use credentials, built from `chain_pem`, `root_pem` and the requesting key.
     pub credentials: Credentials,
     pub chain_pem: String,
     pub root_pem: String,
@@ -31,7 +31,7 @@ pub struct Joined {
 #[non_exhaustive]
 pub struct JoinedAgent {
     pub identity: Joined,
-    /// For PostgreSQL's own server certificate.
+    /// The chain of PostgreSQL's server certificate.
     pub postgres_chain_pem: String,
     pub agent: String,
     pub region: String,
@@ -47,7 +47,8 @@ pub struct Enrolled {
     pub nodes: Vec<String>,
 }
 
-/// Joins an agent, which gets a client certificate and a server certificate for its PostgreSQL.
+/// Joins an agent to the cluster. The agent gets a client certificate for itself, and a server certificate for its
+/// PostgreSQL server.
 pub async fn join_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -58,8 +59,8 @@ pub async fn join_agent(
     join_as(nodes, token, own, postgres, postgres_hosts, false).await
 }
 
-/// Joins an agent of an external group, where a provider runs PostgreSQL. The server certificate is for the agent's own
-/// `hosts`, not for the provider's.
+/// Joins an agent of an external group, where a provider runs PostgreSQL. The server certificate is issued for
+/// `hosts`, which must be the agent's own hosts and not those of the provider's server.
 pub async fn join_external_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -116,7 +117,8 @@ pub async fn enroll_with_oidc(
         csr_pem: own.csr_pem.clone(),
         oidc_token: oidc_token.trim().to_owned(),
     };
-    // A token may pin two roots. Usually only one has issued the nodes' certificates, so try both.
+    // A token may pin two roots. The nodes' certificates usually chain to only one of them, and the client cannot
+    // know which, so try both.
     let attempts = token.pins().map(|pin| enroll_under(nodes, pin, order.clone(), own));
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut failure = unanswered();
@@ -174,7 +176,7 @@ fn patiently<T>(order: T) -> Request<T> {
     request
 }
 
-/// Verifies that the chain leads to the pinned root, matches our key, and belongs to the cluster in the response.
+/// Verifies that the certificate chains to the pinned root, matches our key, and belongs to the cluster in the response.
 fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
     pinned_root(&chain, &pin).map_err(|e| Error::Answer(e.to_string()))?;
@@ -203,7 +205,7 @@ fn proves(postgres_pem: &str) -> Result<(), Error> {
     }
 }
 
-/// The pin of a root that is already trusted, for creating join tokens.
+/// Computes the pin that a join token uses to identify this root certificate. The root must already be trusted.
 pub fn pin_of(root_pem: &str) -> Result<[u8; 32], Error> {
     token::pin_of(root_pem).map_err(|e| Error::Invalid { what: "root certificate", why: e.to_string() })
 }

@@ -15,13 +15,13 @@
 //! # Ok(())
 //! # }
 //! ```
-//! Request the pool for each unit of work instead of keeping it: it is replaced after a failover or a password
-//! rotation.
+//! Do not keep the pool. Request it again for each unit of work, because a failover or a password rotation replaces
+//! the pool.
 //!
 //! # In a service
-//! A [`TenantLayer`] finds the tenant of each request before the handler runs, as [`Select`](select::Select) specifies:
-//! by host, header or verified token. Handlers only need to take a [`TenantDb`]. This example uses axum (feature
-//! `axum`), and a `FleetMock` (feature `mock`) in place of a registry:
+//! A [`TenantLayer`] finds the tenant of each request before the handler runs. A [`Select`](select::Select) specifies
+//! how: by host, by header or by verified token. Handlers only need to take a [`TenantDb`]. This example uses axum
+//! (feature `axum`), and replaces the registry with a `FleetMock` (feature `mock`):
 //!
 //! ```
 //! use axum::{Router, body::Body, routing::get};
@@ -58,9 +58,9 @@
 //! rejected calls get a gRPC status. An interceptor is also available.
 //!
 //! # Stability
-//! tonic's types appear only in [`grpc`]. The rest of the public API is listed in `tests/surface/api.txt`, and the
-//! fields of [`v1`] in `proto/tests/wire.txt`; tests fail when either changes. A breaking change needs a new minor
-//! version before 1.0, and a new major version after it.
+//! tonic's types appear only in [`grpc`]. `tests/surface/api.txt` lists the rest of the public API, and
+//! `proto/tests/wire.txt` lists the fields of [`v1`]. Tests fail if the code no longer matches these lists. Before
+//! 1.0, a breaking change needs a new minor version. From 1.0 on, it needs a new major version.
 //!
 //! # Features
 //! - `tracing`: logs and spans, which name tenants by id. It is on by default, so that a broken watch or a failed

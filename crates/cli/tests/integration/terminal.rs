@@ -69,7 +69,7 @@ fn sentences_are_wrapped_inside_their_column() -> Result<()> {
         let lines = seen(width, &config, &["explain", "QUORUM_AT_RISK"])?;
         let lines: Vec<String> = lines.into_iter().take_while(|line| !line.is_empty()).collect();
         ensure!(lines.iter().all(|line| line.chars().count() <= width.into()), "{lines:#?}");
-        // No word is broken, and none is lost.
+        // Wrapping must not split or drop a word.
         let text = lines.join(" ");
         ensure!(text.contains("`force` removes the node anyway"), "{text}");
     }

@@ -1,8 +1,9 @@
-//! Compares the exact output of commands against a real fleet with recorded transcripts.
+//! Runs commands against a real fleet, and compares their exact output with recorded transcripts.
 //!
-//! Each file in `transcripts/` is one shell session, and the files run in name order. `$` starts a command, `|` a line
-//! of standard output, `!` a line of standard error, and `=` the exit code. `{op}` is the last operation's id, and
-//! `{dir}` a temporary folder. Values that differ between runs are replaced by placeholders such as `<time>`.
+//! Each file in `transcripts/` is one shell session, and the files run in name order. A line's first character gives
+//! its kind: `$` for a command, `|` for standard output, `!` for standard error, and `=` for the exit code. In a
+//! command, `{op}` expands to the last operation's id, and `{dir}` expands to a temporary folder. Values that differ
+//! between runs are replaced by placeholders such as `<time>`.
 //!
 //! `UPDATE=1` rewrites the files. Review the diff before you commit it.
 
@@ -71,7 +72,7 @@ fn transcripts() -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// A shell in an empty folder, with the program and a context for the fleet.
+/// A shell in an empty folder. It has `reeve` on its `PATH`, and a CLI context for the fleet.
 struct Shell {
     dir: tempfile::TempDir,
     home: PathBuf,
@@ -204,7 +205,7 @@ fn difference(before: &str, now: &str) -> String {
 }
 
 #[test]
-fn every_noun_has_a_transcript_with_an_error_and_every_output_format_is_covered() -> Result<()> {
+fn the_transcripts_cover_errors_and_every_top_level_command_and_output_format() -> Result<()> {
     let mut all = String::new();
     for file in transcripts()? {
         let text = fs::read_to_string(&file)?;

@@ -1,10 +1,12 @@
-//! The cache's clock. It is coarse, because reading the exact time would take about a fifth of a cached resolve.
+//! The cache's clock. It uses the kernel's coarse clock, because reading the exact time would account for about a
+//! fifth of the cost of a cached resolve.
 
 use std::time::Instant;
 
 use super::expiry::CacheTime;
 
-/// An upper bound on the coarse clock's lag. It normally lags by one tick (at most 10 ms), but more on a busy host.
+/// An upper bound on how far the coarse clock lags behind the exact time. The lag is normally one tick (at most 10
+/// ms), but can be larger on a busy host.
 #[cfg(target_os = "linux")]
 const BEHIND_NS_MAX: i64 = 1_000_000_000;
 
@@ -28,7 +30,8 @@ impl Clock {
         CacheTime::of(instant, self.began)
     }
 
-    /// An upper bound on the current time. An entry that is valid at this time is also valid now.
+    /// Returns an upper bound on the current time. If an entry is still valid at the returned time, it is also valid
+    /// now.
     #[cfg(target_os = "linux")]
     #[inline]
     pub(super) fn soon(&self) -> CacheTime {

@@ -11,7 +11,8 @@ use crate::Resolution;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// How long an active tenant may be served from the cache while no registry node answers.
 pub const GRACE: Duration = Duration::from_secs(15 * 60);
-/// How long a "not found" result is cached if no watch covers it. It is short because the tenant may be created soon.
+/// How long a "not found" result is cached when the watch cannot be relied on to update it. The time is short because
+/// the tenant may be created soon.
 pub const UNKNOWN_LEASE: Duration = Duration::from_secs(2);
 
 /// Nanoseconds since the cache was created; negative for earlier times.
@@ -23,13 +24,13 @@ pub(super) struct CacheTime(pub(super) i64);
 pub(super) struct Stamp {
     /// The latest time at which the entry is known to have been current.
     as_of: CacheTime,
-    /// Three values in one word: the revision, the offset of the entry's key in the tenant's packed strings, and the
-    /// `guarded` flag (see `new`). Packing saves memory, because each of a tenant's claims has a stamp.
+    /// Packs three values into 64 bits: the revision, the offset of the entry's key in the tenant's packed strings,
+    /// and the `guarded` flag (see `new`). There is a stamp for every claim of every tenant, so its size matters.
     packed: u64,
 }
 
 const AT_BITS: u32 = 16;
-/// Large enough for more than a century at 10,000 changes a second.
+/// The highest revision that fits in a stamp. At 10,000 changes a second, reaching it takes more than a century.
 const REVISION_MAX: u64 = u64::MAX >> (AT_BITS + 1);
 
 /// The result of a cache lookup.
@@ -41,7 +42,7 @@ pub enum Lookup {
     Closed(Arc<Resolution>),
     /// The registry recently reported that no tenant has this claim.
     Nobody,
-    /// The caller must ask the registry. If no node answers, it may use `fallback`.
+    /// The caller must ask the registry. If no node answers, the caller may use `fallback`.
     Ask { fallback: Option<Arc<Resolution>> },
 }
 
@@ -62,14 +63,15 @@ impl CacheTime {
 }
 
 impl Stamp {
-    /// `guarded` means that the watch delivers every later change, so each confirmation from the watch renews the
-    /// entry.
+    /// An entry is `guarded` if the watch will deliver every later change to it. Whenever the watch confirms that it
+    /// is up to date, the leases of all guarded entries are renewed.
     pub(super) fn new(revision: u64, as_of: CacheTime, guarded: bool) -> Stamp {
         let packed = revision.min(REVISION_MAX) << (AT_BITS + 1) | u64::from(guarded);
         Stamp { as_of, packed }
     }
 
-    /// Marks a tenant that was not serving at `revision`. Older responses are ignored, and the next lookup asks a node.
+    /// Creates the stamp for a tenant that was not serving at `revision`. The stamp makes the cache ignore older
+    /// responses. It is already expired, so the next lookup asks a node.
     pub(super) fn refusal(revision: u64) -> Stamp {
         Stamp::new(revision, CacheTime(i64::MIN), false)
     }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! writer, holding the shard's lock:  increment the counter of the claim's stripe ─► change the entry
-//! reader:  read the stripe's counter ─► use the copy if it was made at that value; otherwise read the shard
+//! reader:  read the stripe's counter ─► if it is unchanged since the copy was made, use the copy; else read the shard
 //! ```
 
 use std::sync::{
@@ -18,15 +18,18 @@ use parking_lot::Mutex;
 use super::Entry;
 use crate::per_core::PerCore;
 
-/// Slots per core. They take half a megabyte when all hold a copy.
+/// The number of slots per core. When every slot holds a copy, they take half a megabyte per core.
 const SLOTS: usize = 2_048;
-/// The number of change counters. A change invalidates the copies of all claims that share its counter.
+/// Claims are divided by hash into this many stripes, each with a change counter. A change to one claim invalidates
+/// the copies of all claims in the same stripe.
 const STRIPES: usize = 1_024;
-/// Several claims compete for one slot. A lookup of the claim that owns the slot adds this much credit, and a lookup of
-/// any other subtracts one. So a claim keeps its slot while it gets over a quarter as many lookups as all the others.
+/// Several claims compete for one slot. A lookup of the slot's owner adds this much credit to the slot, and a lookup
+/// of a competing claim subtracts one. The owner loses the slot when the credit runs out. So the owner stays as long
+/// as it gets more than one lookup for every four lookups of its competitors.
 const CREDIT_A_CALL: u8 = 4;
 const CREDIT_MAX: u8 = 64;
-/// A claim is copied from its third lookup on, so that evenly spread traffic causes few copies.
+/// A claim is not copied until its third lookup. This avoids most copies when traffic is spread evenly over many
+/// tenants.
 const CREDIT_FOR_A_COPY: u8 = 2 * CREDIT_A_CALL;
 
 pub(super) struct LocalCache {
@@ -40,7 +43,7 @@ struct Slot {
     /// The upper 32 bits of the claim's hash. The copy holds the full claim.
     tag: u32,
     credit: u8,
-    /// The copy, and the value of its stripe's counter when it was made.
+    /// The value that the stripe's counter had when the copy was made, and the copy itself.
     copy: Option<(u64, Entry)>,
 }
 
@@ -56,7 +59,8 @@ impl LocalCache {
         self.changes[hash as usize % STRIPES].fetch_add(1, Ordering::Release);
     }
 
-    /// Returns a claim's current entry, from a copy or else from `shared`. It never waits for another reader.
+    /// Returns a claim's current entry, from this core's copy if possible and otherwise from `shared`. Never waits for
+    /// another reader.
     #[inline]
     pub(super) fn entry(
         &self,

@@ -42,7 +42,8 @@ use self::shard::{SHARDS, Shard, part_of};
 use self::tenants::TenantIndex;
 use crate::{Error, Resolution, Selector, v1};
 
-/// The maximum number of "not found" entries. It is bounded because an attacker can send any number of Host headers.
+/// The maximum number of "not found" entries. Without a limit, an attacker could fill memory by sending many different
+/// Host headers.
 const NOBODIES_MAX: usize = 10_000;
 /// The value of `confirmed` before the watch's first confirmation.
 const UNHEARD: i64 = i64::MIN;
@@ -56,8 +57,8 @@ pub struct Cache {
     /// come from untrusted requests, so that map uses the standard library's collision-resistant hasher instead.
     hasher: DefaultHashBuilder,
     clock: Clock,
-    /// The time up to which the watch has confirmed the cache. Writers advance it after they update the maps, and
-    /// readers load it before they read the maps.
+    /// The watch has delivered every change that happened up to this time. Writers advance the value after they update
+    /// the maps, and readers load it before they read the maps.
     confirmed: AtomicI64,
     writing: Mutex<WriterState>,
 }
@@ -73,8 +74,8 @@ struct Entry {
 #[derive(Debug, PartialEq)]
 pub enum InsertOutcome {
     Taken,
-    /// The cache has newer data. The value is the entry for the requested claim: a tenant (`Some(Some(_))`), "not
-    /// found" (`Some(None)`), or no entry (`None`).
+    /// The response was not stored, because the cache has newer data. The value is the cached entry for the requested
+    /// claim: a tenant (`Some(Some(_))`), "not found" (`Some(None)`), or no entry (`None`).
     Overtaken(Option<Option<Arc<Resolution>>>),
 }
 
@@ -120,7 +121,8 @@ impl Cache {
 
     #[inline]
     fn look_up_at(&self, selector: &Selector, now: CacheTime) -> Lookup {
-        // Load this before the entry. Otherwise a later confirmation could renew an entry that was just removed.
+        // Load the confirmation time before the entry. In the opposite order, the watch could remove the entry and
+        // advance the time between the two loads, and the removed entry would look fresh.
         let confirmed = self.vouched();
         let (key, hash) = (selector.key(), self.hash(selector.key()));
         if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
@@ -158,7 +160,7 @@ impl Cache {
         InsertOutcome::Overtaken(known.or_else(|| nobody().map(|_| None)))
     }
 
-    /// Caches a "not found" response that was current at `revision`, which is zero if the response had none.
+    /// Caches a "not found" response that was current at `revision`. Pass zero if the response had no revision.
     pub fn learn_nobody(&self, selector: &Selector, revision: u64, as_of: Instant) {
         let mut writing = self.writing.lock();
         let key = selector.key();
@@ -175,14 +177,15 @@ impl Cache {
         }
     }
 
-    /// Ignores future responses for this claim that are older than `revision`. The next lookup still asks a node.
+    /// Makes the cache ignore any response for this claim that is older than `revision`. The next lookup still asks a
+    /// node.
     pub fn refuse_older(&self, selector: &Selector, revision: u64) {
         let _writing = self.writing.lock();
         self.put_nobody(selector.key(), Stamp::refusal(revision));
     }
 
-    /// Removes the tenant that a claim resolves to, because `former` is known to be outdated. Keeps the entry if it is
-    /// already a newer resolution of the same tenant.
+    /// Call this when the resolution `former` has turned out to be outdated. Removes the tenant that the claim
+    /// resolves to, unless the cache already has a newer resolution of the same tenant.
     pub fn forget_former(&self, selector: &Selector, former: &Resolution) {
         let mut writing = self.writing.lock();
         if let Some(Entry { known, stamp }) = self.entry(selector.key())
@@ -193,8 +196,8 @@ impl Cache {
         }
     }
 
-    /// Removes the tenant that a claim resolves to, because the registry refused it at `revision`. Returns false, and
-    /// keeps the tenant, if the entry is newer.
+    /// Call this when the registry has refused to resolve a claim at `revision`. Removes the claim's tenant from the
+    /// cache. If the cached entry is newer than `revision`, keeps the tenant and returns false.
     pub fn forget(&self, selector: &Selector, revision: u64) -> bool {
         let mut writing = self.writing.lock();
         let Some(held) = self.entry(selector.key()) else {
@@ -220,10 +223,11 @@ impl Cache {
         if let Some(listing) = &mut writing.listing {
             listing.insert(resolution.tenant.clone());
         }
-        // The listing's revision arrives at its end, so use the revision of the tenant's last change.
+        // The listing's revision is not known until the listing ends, so use the revision of the tenant's last change.
         let mut revision = resolution.changed.0;
-        // A change of CA roots does not advance `changed`. If a resolve has cached this tenant at a later revision, the
-        // new roots would be dropped as outdated, so use that later revision.
+        // A change of CA roots does not advance `changed`. A resolve may have cached this tenant with the old roots
+        // at a later revision, and `put` would then reject the new roots as outdated. In that case, use the cached
+        // entry's revision.
         let held = writing.tenants.get(&resolution.tenant);
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
@@ -236,8 +240,8 @@ impl Cache {
         self.put(&mut writing, resolution, stamp);
     }
 
-    /// Completes a listing at `revision`. Returns the cached tenants that the listing did not contain, and removes them
-    /// unless they were cached at a later revision.
+    /// Completes a listing at `revision`. Returns the cached tenants that the listing did not contain. Each of them is
+    /// also removed from the cache, unless it was cached at a later revision.
     pub fn listing_ends(&self, revision: u64, now: Instant) -> Vec<TenantId> {
         let mut writing = self.writing.lock();
         let listed = writing.listing.take().unwrap_or_default();
@@ -265,17 +269,19 @@ impl Cache {
         writing.watched = writing.watched.max(revision);
     }
 
-    /// Records that the watch had delivered every change by `as_of`. This renews the entries that the watch covers.
+    /// Records that the watch has delivered every change made up to `as_of`. This renews the leases of the guarded
+    /// entries (see `WriterState::guards`).
     pub fn confirm(&self, revision: u64, as_of: Instant) {
         self.hear(&mut self.writing.lock(), revision, as_of);
     }
 
-    /// The revision after which a watch may resume; zero if it must list again.
+    /// The revision after which a watch may resume. Zero means that the watch must list all tenants again.
     pub fn watched(&self) -> u64 {
         self.writing.lock().watched
     }
 
-    /// The tenants that pass a filter, and up to when the watch has confirmed them. `None` until a listing is complete.
+    /// Returns the tenants that pass `filter`, and the time of the watch's latest confirmation. Returns `None` until a
+    /// listing is complete.
     pub fn watched_tenants(
         &self,
         filter: impl Fn(&Resolution) -> bool,
@@ -451,8 +457,8 @@ impl Entry {
 }
 
 impl WriterState {
-    /// Whether the watch covers an entry cached at `revision`. It does if it is running and has not passed that
-    /// revision, because it will then deliver every later change.
+    /// Whether an entry cached at `revision` is guarded, meaning that the watch will deliver every later change to it.
+    /// This is true if the watch is running and has not yet passed `revision`.
     fn guards(&self, revision: u64) -> bool {
         self.watched > 0 && revision >= self.watched
     }
@@ -465,7 +471,8 @@ impl WriterState {
     }
 }
 
-/// Adds the requested claim to the resolution if it is missing: a node may not list all of a tenant's claims.
+/// Adds the requested claim to the resolution if the claim is missing. A node's response does not always list all of a
+/// tenant's claims.
 fn named(resolution: Arc<Resolution>, selector: &Selector) -> Arc<Resolution> {
     if resolution.strings.has_name(selector.key()) {
         return resolution;

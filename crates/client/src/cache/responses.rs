@@ -1,6 +1,7 @@
 //! Updates the cache from a node's response to a resolve.
 //!
-//! A node may lag, so the response with the higher revision wins, whichever arrived first.
+//! A node may lag behind the others, so a later response can hold older data. The cache keeps the response with the
+//! higher revision, regardless of the order of arrival.
 
 use std::{
     sync::Arc,
@@ -23,7 +24,7 @@ pub(crate) fn found(
     let resolution = cache.read(wire)?;
     let (revision, as_of) = match vouched(freshness, requested_at) {
         Some(vouched) => vouched,
-        // The response's age is unknown: return it to this caller, but cache it as already expired.
+        // The response's age is unknown. Return the response to this caller, but cache it as already expired.
         None => (freshness.revision, requested_at.checked_sub(LEASE).unwrap_or(requested_at)),
     };
     match cache.learn(selector, resolution.clone(), revision, as_of) {
@@ -35,8 +36,8 @@ pub(crate) fn found(
     }
 }
 
-/// Caches a refusal that was decided at `revision`; a refusal without a revision counts as the newest. Returns `error`,
-/// or the cached tenant if that is newer than the refusal.
+/// Caches a refusal that a node decided at `revision`, and returns `error`. If the cached tenant is newer than the
+/// refusal, returns that tenant instead. A refusal without a revision counts as newer than any cached tenant.
 pub(crate) fn refused(
     cache: &Cache,
     selector: &Selector,
@@ -73,7 +74,8 @@ pub(crate) fn unknown(selector: &Selector) -> Error {
     Error::Unknown(selector.to_string())
 }
 
-/// The revision and time at which the node's data was current: `now` minus its staleness. `None` if that is unknown.
+/// Returns the revision and time at which the node's data was current. The time is `now` minus the staleness that the
+/// node reported. Returns `None` if the staleness is unknown.
 pub(crate) fn vouched(freshness: &Freshness, now: Instant) -> Option<(u64, Instant)> {
     let staleness = Duration::try_from(freshness.staleness?).ok()?;
     Some((freshness.revision, now.checked_sub(staleness)?))

@@ -1,7 +1,8 @@
-//! One shard of the cache, behind a lock that readers on different threads do not contend for.
+//! One shard of the cache. Its lock lets readers on different threads proceed without contention.
 //!
-//! Taking a read lock writes to the lock. If all cores shared one lock, its cache line would move between them, which
-//! costs as much as the rest of a lookup. So each thread has its own lock, and a writer takes all of them.
+//! Even a reader writes to a lock's memory when it takes the lock. If all cores shared one lock, its cache line would
+//! bounce between the cores, which costs as much as the rest of a lookup. So each thread has its own lock, and a
+//! writer takes all of the locks.
 
 use std::sync::PoisonError;
 
@@ -10,7 +11,8 @@ use hashbrown::HashTable;
 
 use super::Entry;
 
-/// Enough shards that resizing one blocks few readers, and few enough that a thread's locks stay in the CPU cache.
+/// The number of shards. It is high enough that resizing a shard blocks few readers, and low enough that a thread's
+/// locks stay in the CPU cache.
 pub(super) const SHARDS: usize = 32;
 
 /// The shard for a hash. Shards have unequal sizes, with the last twice as large as the first. Equal shards would all
@@ -18,9 +20,10 @@ pub(super) const SHARDS: usize = 32;
 #[inline]
 pub(super) fn part_of(hash: u64) -> usize {
     const ONE: u64 = 1 << 16;
-    // Use the middle bits, because the hash table uses the lowest and the highest.
+    // Use the middle bits of the hash, because the hash table itself uses the lowest and the highest bits.
     let x = (hash >> 32) % ONE;
-    // x (4 - x) / 3 maps [0, 1] to [0, 1], and its slope at 1 is half of that at 0.
+    // The curve x (4 - x) / 3 maps [0, 1] to [0, 1]. It is half as steep at 1 as at 0, so the last shard gets twice
+    // as many hashes as the first.
     (x * (4 * ONE - x) * SHARDS as u64 / (3 * ONE * ONE)) as usize
 }
 

@@ -8,7 +8,8 @@ use reeve_types::TenantId;
 use super::shard::{SHARDS, part_of};
 use crate::Resolution;
 
-/// Sharded like the claims, so that the tables do not all grow at the same time.
+/// The index is split into shards of unequal size (see `part_of`), so that its hash tables do not all grow at the same
+/// time.
 #[derive(Default)]
 pub(super) struct TenantIndex {
     parts: [HashTable<Arc<Resolution>>; SHARDS],

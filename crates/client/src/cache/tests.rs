@@ -41,7 +41,7 @@ fn is_fresh(cache: &Cache, tenant: u8, at: Instant) -> bool {
 const ASK: Lookup = Lookup::Ask { fallback: None };
 
 #[test]
-fn entry_is_fresh_for_the_lease_and_a_fallback_for_the_grace_period() {
+fn entry_is_fresh_during_its_lease_and_then_a_fallback_until_the_grace_period_ends() {
     let (cache, now) = (Cache::default(), Instant::now());
     let active = resolution(1, State::Active, 5);
     cache.learn(&slug(1), active.clone(), 5, now);
@@ -94,7 +94,7 @@ fn watch_confirmations_renew_only_guarded_entries() {
     cache.listed(resolution(1, State::Active, 3), now);
     cache.listing_ends(10, now);
     cache.learn(&slug(2), resolution(2, State::Active, 4), 9, now); // from a node behind the watch
-    cache.learn(&slug(3), resolution(3, State::Active, 4), 12, now); // from a node ahead of it
+    cache.learn(&slug(3), resolution(3, State::Active, 4), 12, now); // from a node ahead of the watch
     let later = now + 10 * LEASE;
     cache.confirm(20, later);
     assert!(is_fresh(&cache, 1, later));
@@ -151,7 +151,7 @@ fn tenant_missing_from_a_new_listing_is_removed() {
 }
 
 #[test]
-fn relisting_keeps_the_lease_and_grace_of_an_unchanged_tenant() {
+fn relisting_keeps_the_lease_and_grace_period_of_an_unchanged_tenant() {
     let (cache, now) = (Cache::default(), Instant::now());
     let active = resolution(1, State::Active, 3);
     cache.listing_begins();
@@ -233,7 +233,7 @@ fn not_found_entries_are_bounded() {
 }
 
 #[test]
-fn overtaken_response_returns_the_newer_entry() {
+fn inserting_an_outdated_response_returns_the_newer_entry() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (new, old) = (resolution(1, State::Active, 9), resolution(1, State::Active, 5));
     assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), InsertOutcome::Taken);
@@ -270,7 +270,7 @@ fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
     assert_eq!(held.slug(), "s2");
     assert_eq!(cache.look_up(&slug(1), now), ASK);
-    // That also holds if no update ever removed the claim from the previous owner.
+    // The claim also survives the previous owner's removal if that owner's last resolution still listed the claim.
     cache.changed(14, &[both(3, 14)], &[], now);
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
@@ -281,7 +281,7 @@ fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
 }
 
 #[test]
-fn per_core_copy_follows_every_change() {
+fn per_core_copy_reflects_every_change() {
     let (cache, now) = (Cache::default(), Instant::now());
     let often = |at| (0..10).map(|_| cache.look_up(&slug(1), at)).last().unwrap();
     let active = resolution(1, State::Active, 3);

@@ -1,4 +1,4 @@
-//! Errors, sorted by what the caller would do next.
+//! The client's error type. Its variants are distinguished by what the caller should do next.
 
 pub(crate) mod status;
 
@@ -18,10 +18,10 @@ pub enum Error {
     /// A rate or concurrency limit was reached. Retry after `pause`.
     #[error("the registry is rate limiting this client")]
     Busy { pause: Duration, source: RpcError },
-    /// The tenant does not exist, or the caller may not see it.
+    /// The tenant does not exist, or the caller is not allowed to see it.
     #[error("no tenant matches {0}")]
     Unknown(String),
-    /// The tenant exists and must not be used now.
+    /// The tenant exists, but must not be used at the moment.
     #[error("tenant {tenant} is unavailable: {state}")]
     NotServing { tenant: String, state: String },
     /// This resolution is out of date; resolve the tenant again.
@@ -45,7 +45,8 @@ pub enum Error {
     /// The registry answered with something this client cannot read.
     #[error("the registry's answer cannot be used: {0}")]
     Answer(String),
-    /// [`Fleet::begin`](crate::Fleet::begin) got no transaction from the tenant's database. Nothing was executed.
+    /// [`Fleet::begin`](crate::Fleet::begin) could not start a transaction in the tenant's database. Nothing was
+    /// executed.
     #[error("no transaction could begin in the tenant's database")]
     Database(#[source] Arc<sqlx::Error>),
 }

@@ -53,7 +53,7 @@ impl From<Status> for Error {
     }
 }
 
-/// The error of a caller that timed out in this process's own queue for the registry.
+/// The error for a call that timed out inside this process, while it was queued behind other calls to the registry.
 pub(crate) fn unanswered() -> Error {
     Status::unavailable("too many requests are already waiting for the registry").into()
 }

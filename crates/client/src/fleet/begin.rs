@@ -15,9 +15,11 @@ impl Fleet {
     /// Begins a transaction on the tenant's primary.
     ///
     /// Unlike `begin` on a [pool](Fleet::pool), this call tries again if the pool closes, or if the server refuses or
-    /// ends the connection. That covers a failover or an online move that this process has not learned of yet. It
-    /// retries for up to [`Limits::patience`](crate::Limits::patience), or during the switch of an online move for up
-    /// to [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
+    /// ends the connection. These errors can occur after a failover or an online move that this process has not
+    /// learned of yet.
+    ///
+    /// The call retries for up to [`Limits::patience`](crate::Limits::patience). During the switch of an online move,
+    /// the limit is [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
     pub async fn begin(&self, tenant: &Resolution) -> Result<Transaction<'static, Postgres>, Error> {
         let mut deadline = self.deadline();
         let mut newer: Option<Arc<Resolution>> = None;
@@ -38,7 +40,8 @@ impl Fleet {
                 return Err(Error::Database(Arc::new(error)));
             };
             sleep(RENEWAL_PAUSE).await;
-            // Without a watch, the cache would return the same resolution until its lease expires.
+            // Without a watch, the cache would return the same resolution until its lease expires, so ask a node
+            // directly.
             if let (0, Ok(_seat)) = (self.inner.cache.watched(), self.inner.asking.try_acquire()) {
                 // The response updates the cache. If the call fails, the cached entry stays usable.
                 let _ = timeout(deadline.remaining(), self.ask(&selector)).await;

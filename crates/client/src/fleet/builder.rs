@@ -70,8 +70,8 @@ impl Builder {
         self
     }
 
-    /// How long [`Fleet::resolve`], [`Fleet::pool`] and [`Fleet::begin`] wait for the switch of an online move, if that
-    /// is longer than [`Limits::patience`]. Default: 30 s.
+    /// How long [`Fleet::resolve`], [`Fleet::pool`] and [`Fleet::begin`] wait for the switch of an online move. A
+    /// value below [`Limits::patience`] has no effect. Default: 30 s.
     pub fn switch_timeout(mut self, timeout: Duration) -> Builder {
         self.switch_timeout = timeout;
         self
@@ -94,7 +94,8 @@ impl Builder {
         self
     }
 
-    /// Builds the fleet. Needs a tokio runtime, but no reachable registry: connections are opened on first use.
+    /// Builds the fleet. Must be called inside a tokio runtime. The registry does not have to be reachable, because
+    /// connections are opened on first use.
     pub fn build(self) -> Result<Fleet, Error> {
         let (credentials, files) = match self.identity {
             Some(IdentitySource::OnDisk(files)) => (files.credentials()?, Some(files)),
@@ -112,8 +113,9 @@ impl Builder {
         let open = |path| OfflineCache::open(path, &credentials.spiffe().to_string(), &self.network);
         let offline = self.offline_cache.map(open).transpose()?.map(Arc::new);
         let api = Api::connect(&self.nodes, &credentials)?;
-        // This name identifies the process to the registry, and is the `application_name` of its sessions. It is random
-        // so that it reveals nothing: every role on a PostgreSQL server can read it.
+        // This name identifies the process to the registry. It is also the `application_name` of the process's
+        // PostgreSQL sessions, which every role on the server can read. The name is random so that it reveals
+        // nothing.
         let instance = format!("reeve-{:016x}", rand::random::<u64>());
         let (ack_sender, due) = mpsc::unbounded_channel();
         let (cache, pools) = (

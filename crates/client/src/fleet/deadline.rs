@@ -1,4 +1,4 @@
-//! How long one call may wait.
+//! Limits how long one call of a `Fleet` method may wait.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,8 @@ impl Deadline {
     }
 
     /// Whether the caller may keep waiting. `is_held` means that the tenant is paused for the switch of an online move.
-    /// The timeout then starts again, so that the new group has time to admit the tenant. These restarts never extend
-    /// the total wait beyond `switch_timeout`.
+    /// Each call with `is_held` restarts the timeout, so that the new group has time to start accepting the tenant's
+    /// connections. These restarts never extend the total wait beyond `switch_timeout`.
     pub(super) fn may_wait(&mut self, is_held: bool, now: Instant) -> bool {
         let waited = now - self.began;
         if is_held {
@@ -44,7 +44,8 @@ impl Fleet {
 mod tests {
     use super::*;
 
-    /// The second at which a caller gives up, if the tenant is paused for a switch for the first `held_for` seconds.
+    /// Returns how many seconds a caller waits before it gives up. The tenant is paused for a switch during the first
+    /// `held_for` seconds.
     fn gives_up_after(timeout: u64, held_for: u64) -> Option<u64> {
         let (began, timeout) = (Instant::now(), Duration::from_secs(timeout));
         let mut deadline = Deadline { began, limit: timeout, timeout, switch_timeout: SWITCH_TIMEOUT };
@@ -52,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_restarts_the_timeout_up_to_the_switch_timeout() {
+    fn a_switch_extends_the_wait_but_not_beyond_the_switch_timeout() {
         assert_eq!(gives_up_after(5, 0), Some(5));
         assert_eq!(gives_up_after(5, 12), Some(17));
         assert_eq!(gives_up_after(5, 99), Some(30));

@@ -18,7 +18,7 @@ use crate::{Error, Fleet, Resolution};
 /// The longest wait for the next message of a listing.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Selects among the active tenants. The default selects all except restored copies.
+/// A filter on the active tenants. The default filter selects every active tenant except restored copies.
 #[derive(Clone, Debug, Default)]
 pub struct TenantFilter {
     channel: Option<String>,
@@ -27,13 +27,13 @@ pub struct TenantFilter {
 }
 
 impl TenantFilter {
-    /// Only the tenants on this schema channel.
+    /// Selects only the tenants on this schema channel.
     pub fn channel(mut self, channel: impl Into<String>) -> TenantFilter {
         self.channel = Some(channel.into());
         self
     }
 
-    /// Only the tenants with this label. If it is called several times, all labels must match.
+    /// Selects only the tenants with this label. If you call this method several times, all labels must match.
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> TenantFilter {
         self.labels.push((name.into(), value.into()));
         self
@@ -56,9 +56,9 @@ impl TenantFilter {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum JobError<E> {
-    /// The job ran for no tenant.
+    /// The tenants could not be listed, so the job did not run at all.
     NotListed(Error),
-    /// The job failed for these tenants, and ran for all others.
+    /// The job failed for these tenants, and succeeded for all others.
     Failed(Vec<(Arc<Resolution>, E)>),
 }
 
@@ -78,8 +78,8 @@ impl<E: fmt::Display> fmt::Display for JobError<E> {
 impl<E: fmt::Debug + fmt::Display> std::error::Error for JobError<E> {}
 
 impl Fleet {
-    /// Runs `job` for each of [these tenants](Fleet::tenants), `concurrency` at a time. If the job fails for one
-    /// tenant, it still runs for the others.
+    /// Runs `job` for each tenant that [`tenants`](Fleet::tenants) returns, `concurrency` at a time. If the job fails
+    /// for one tenant, it still runs for the others.
     pub async fn for_each_tenant<E, Job: Future<Output = Result<(), E>>>(
         &self,
         filter: &TenantFilter,
@@ -99,9 +99,9 @@ impl Fleet {
         }
     }
 
-    /// The active tenants that this service may see and the filter selects, sorted by slug.
+    /// Returns the active tenants that match `filter` and are visible to this service, sorted by slug.
     ///
-    /// It asks the registry, because the cache saves memory by keeping no labels.
+    /// This call always asks the registry. The filter needs the tenants' labels, which the cache omits to save memory.
     pub async fn tenants(&self, filter: &TenantFilter) -> Result<Vec<Arc<Resolution>>, Error> {
         let mut tenants = self.list(filter).await?;
         tenants.sort_by(|a, b| a.slug().cmp(b.slug()));
@@ -131,7 +131,8 @@ impl Fleet {
             external_cas.complete(&mut tenant);
             if tenant.channel.is_empty() {
                 return Err(Error::Answer(
-                    "it does not mark restored copies; upgrade the registry to 0.3".to_owned(),
+                    "it does not show which tenants are restored copies; upgrade the registry to 0.3"
+                        .to_owned(),
                 ));
             }
             if tenant.state() == State::Active

@@ -43,7 +43,7 @@ pub struct FleetMock {
     fleet: Fleet,
 }
 
-/// How resolving fails.
+/// A failure that [`FleetMock::fail`] can inject into a resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
@@ -122,7 +122,7 @@ impl FleetMock {
         }
     }
 
-    /// Sets the tenant's attributes that a [`TenantFilter`] matches on.
+    /// Sets the attributes by which a [`TenantFilter`] selects this tenant.
     pub fn attributes(&self, tenant: &TenantId, channel: &str, labels: &[(&str, &str)], is_copy: bool) {
         let attributes = Attributes {
             channel: channel.to_owned(),
@@ -172,7 +172,7 @@ impl MockRegistry {
         selected.into_values().collect()
     }
 
-    /// Returns the tenant's pool, which is reused until its database changes.
+    /// Returns the tenant's pool. The same pool is returned until `FleetMock::database` is called for the tenant.
     pub(crate) fn pool(&self, tenant: &TenantId) -> PgPool {
         let mut state = self.state.lock();
         if let Some(pool) = state.pools.get(tenant) {

@@ -54,8 +54,8 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Resolves tenants and opens pools to their databases. Clones share their state; dropping the last one stops the
-/// watch.
+/// Resolves tenants and opens pools to their databases. Clones share their state. Dropping the last clone stops the
+/// watch that keeps the cache up to date.
 #[derive(Clone)]
 pub struct Fleet {
     inner: Arc<FleetInner>,
@@ -134,7 +134,8 @@ impl FleetInner {
         &self.pools
     }
 
-    /// The number of hedged calls, and how many of them the second node answered.
+    /// The number of hedged calls (calls that were also sent to a second node), and how many of them the second node
+    /// answered.
     #[cfg(feature = "metrics")]
     pub(crate) fn hedges(&self) -> [u64; 2] {
         self.api.channel().hedges()
@@ -162,7 +163,8 @@ impl Fleet {
         Fleet { inner }
     }
 
-    /// A fleet whose watch events the caller supplies. It needs no node, task or runtime.
+    /// A fleet that gets its watch events from the caller, through the returned `Watch`. It needs no node, task or
+    /// runtime.
     #[cfg(feature = "stand")]
     pub(crate) fn offline(limits: Limits, password: String) -> (Fleet, Watch) {
         let (ready, is_ready) = watch::channel(false);
@@ -180,17 +182,20 @@ impl Fleet {
         (Fleet { inner }, watch)
     }
 
-    /// Waits until the watch has loaded all tenants once. This is optional, and only gives a warm start. It waits
-    /// indefinitely while no node answers, so a service that must be able to start offline should add a timeout.
+    /// Waits until the watch has loaded all tenants once. Calling this is optional: it only ensures that the service
+    /// starts with a warm cache. The call waits indefinitely while no node answers, so a service that must be able to
+    /// start offline should add a timeout.
     pub async fn ready(&self) -> Result<(), Error> {
         let waited = self.inner.ready.clone().wait_for(|ready| *ready).await.map(drop);
         waited.map_err(|_| Error::Invalid { what: "watch", why: "it is disabled".to_owned() })
     }
 
-    /// Finds the tenant. When no node answers, an active tenant is served from memory for a while, but a suspended,
-    /// fenced or unknown one is not. While the tenant's group elects a new primary, this call waits for up to
-    /// [`Limits::patience`](crate::Limits::patience). While the tenant switches to another group, it waits for up to
-    /// [`Builder::switch_timeout`].
+    /// Finds the tenant. When no node answers, an active tenant is served from memory for a while. There is no such
+    /// fallback for a suspended, fenced or unknown tenant.
+    ///
+    /// While the tenant's group elects a new primary, this call waits for up to
+    /// [`Limits::patience`](crate::Limits::patience). While the tenant switches to another group, the call waits for
+    /// up to [`Builder::switch_timeout`].
     pub async fn resolve(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
         let span = Span::resolve();
         let (mut source, mut found) = match span.within(|| self.remembered(selector)) {
@@ -221,20 +226,21 @@ impl Fleet {
             Ok(leave) => leave,
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
-        // Waiting for another caller's resolve has the same timeout as the resolve itself.
+        // If another caller is already resolving this selector, wait for that caller, for as long as a resolve may
+        // take.
         let flight = self.inner.flights.enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
         let Ok(_flight) = flight.await else {
             return self.without_answer(selector, unanswered());
         };
-        // The previous caller may have found the registry unreachable.
+        // Check again, because the caller that we waited for may have found the registry unreachable.
         if let (CallPermit::Anybody, Err(fallback)) = (leave, self.leave(selector)) {
             return (Source::Fallback, Ok(fallback));
         }
         if let Some(settled) = self.remembered(selector) {
             return (Source::Memory, settled);
         }
-        // Limit concurrency, so that requests for unknown names cannot overload the registry. A timeout here does not
-        // mean that the registry is unreachable.
+        // Limit concurrency, so that requests for unknown names cannot overload the registry. A timeout in this local
+        // queue does not mark the registry as unreachable.
         let Ok(Ok(_seat)) = timeout(RESOLVE_TIMEOUT, self.inner.asking.acquire()).await else {
             return self.without_answer(selector, unanswered());
         };
@@ -269,12 +275,13 @@ impl Fleet {
         }
     }
 
-    /// Returns the offline cache if the last call of its sync task reached no node.
+    /// Returns the offline cache, but only if the task that syncs it failed to reach any node on its latest attempt.
     fn cut_off(&self) -> Option<&OfflineCache> {
         self.inner.offline.as_deref().filter(|offline| offline.is_cut_off())
     }
 
-    /// Permits a call to the registry, or returns the fallback if the registry is unreachable and no probe is due.
+    /// Decides whether this caller may call the registry. While the registry is unreachable, a caller with a cached
+    /// fallback gets that fallback as `Err`, unless it is time to probe the registry again.
     fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
         let now = Instant::now();
         match self.inner.cache.look_up(selector, now) {
@@ -283,16 +290,17 @@ impl Fleet {
         }
     }
 
-    /// Returns the pool for a resolved tenant. An outdated resolution is refreshed first; `Superseded` means that the
-    /// tenant changed again in the meantime.
+    /// Returns the pool for a resolved tenant. If the resolution is outdated, the tenant is resolved again first. The
+    /// error `Superseded` means that the tenant changed yet again in the meantime.
     ///
     /// During the switch of an online move this call waits, for up to [`Builder::switch_timeout`]. A pool that was
     /// returned earlier makes its callers wait for up to [`Limits::patience`], and then connects to the new group.
     ///
-    /// If the connection budget is used up, an idle pool that was not requested recently is closed. If no pool becomes
-    /// idle within a tenth of [`Limits::patience`], the least recently used pool is closed, although its connections in
-    /// use may finish. Callers that wait on the closed pool get `PoolClosed` from sqlx before anything is sent, and
-    /// should request the pool again.
+    /// If the connection budget is used up, this call closes an idle pool that was not requested recently. If no pool
+    /// becomes idle within a tenth of [`Limits::patience`], the call closes the least recently used pool. Connections
+    /// that are already checked out of that pool can finish their work. Callers that are still waiting for a
+    /// connection get `PoolClosed` from sqlx. Nothing has been sent to the server for them, and they should request
+    /// the pool again.
     pub async fn pool(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
         let span = Span::pool(&tenant.tenant, access);
         span.around(self.newest(tenant, access)).await
@@ -336,7 +344,8 @@ impl Fleet {
         pool
     }
 
-    /// How many requests named two tenants and were rejected by a [`TenantLayer`](crate::TenantLayer) over this fleet.
+    /// Returns how many requests were rejected because they named two different tenants. Counts the rejections of
+    /// every [`TenantLayer`](crate::TenantLayer) that uses this fleet.
     pub fn mismatches(&self) -> u64 {
         self.inner.counts.mismatches()
     }
@@ -345,12 +354,13 @@ impl Fleet {
         self.inner.counts.mismatched();
     }
 
-    /// Clients for all of the registry's services, using the same nodes.
+    /// Returns clients for all of the registry's gRPC services. They use the same nodes as this fleet.
     pub fn api(&self) -> Api {
         self.inner.api.clone()
     }
 
-    /// Closes all pools, waiting for connections in use, and tells the registry that no credential is held any more.
+    /// Closes all pools, and waits until the connections in use are released. Then reports to the registry that this
+    /// process no longer holds any credentials.
     pub async fn close(&self) {
         #[cfg(feature = "mock")]
         if let Some(script) = &self.inner.script {
@@ -361,7 +371,8 @@ impl Fleet {
         }
         let held = self.inner.pools.close().await;
         let acks = held.iter().map(|one| {
-            // Best effort: without this acknowledgement, the next rotation waits for its grace period.
+            // This is best effort. If the acknowledgement is lost, the next password rotation has to wait out its
+            // grace period.
             acknowledge::say(&self.inner.api, one, FAREWELL_TIMEOUT)
         });
         futures::future::join_all(acks).await;
@@ -401,7 +412,7 @@ impl Fleet {
         self.inner.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {
-            // The node has no contact with a quorum, so prefer another one.
+            // The node has lost contact with a quorum, so prefer another node for later calls.
             self.inner.api.channel().pass_over(node);
         }
         responses::found(&self.inner.cache, selector, wire, &freshness, requested_at)

@@ -1,10 +1,12 @@
-//! Tracks whether the registry is reachable, so that callers with a cached fallback skip the timeout.
+//! Tracks whether the registry is reachable. While it is unreachable, callers that have a cached fallback use the
+//! fallback at once, instead of waiting for a call to time out.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// `PAUSE` is the delay from a failed call to the next probe. `PROBE` is how long a running probe blocks further ones.
+/// A probe is a call that tests whether the registry is reachable again. `PAUSE` is the delay from a failed call to
+/// the next probe. `PROBE` is how long a running probe keeps other probes from starting.
 const PAUSE: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(4);
 
@@ -57,7 +59,7 @@ mod tests {
         away.silent(began);
         assert_eq!(leave(999), None);
         assert_eq!(leave(1_000), Some(CallPermit::One), "one caller probes");
-        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "the others use their fallback during the probe");
+        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "other callers use a fallback during the probe");
         assert_eq!(leave(5_000), Some(CallPermit::One), "a new probe starts after the first one times out");
         away.answered();
         assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Anybody); 2]);

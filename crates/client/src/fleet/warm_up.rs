@@ -3,7 +3,7 @@
 //! ```text
 //! selectors ─► deduplicate ─► skip cached ones ─► batches ─► BatchResolve, a few at a time ─► cache
 //! ```
-//! Each tenant's result is cached like that of a single resolve. A failed batch does not change the cache.
+//! Each result is cached as if the tenant had been resolved on its own. A failed batch does not change the cache.
 
 use std::{
     collections::HashSet,
@@ -25,7 +25,8 @@ use crate::error::status::unanswered;
 use crate::stats::counters::{Outcome, Source};
 use crate::{Error, Fleet, Resolution, Selector};
 
-/// Half of a node's limit, so that the response fits in one message even if its tenants have many claims.
+/// The number of selectors per batch. It is half of the maximum that a node accepts, so that the response fits in one
+/// message even if the tenants have many claims.
 const BATCH: usize = 500;
 /// The maximum number of concurrent batches, so that a starting service does not overload the registry.
 const BATCHES_AT_ONCE: usize = 4;
@@ -52,9 +53,10 @@ impl Fleet {
     /// tenants are skipped. The call itself never fails: failures are listed in the result, and those tenants are
     /// resolved on first use.
     ///
-    /// With a watch, [`ready`](Fleet::ready) already loads every visible tenant. Use this if the watch is off, or to
-    /// serve before its first listing is complete. The entries expire like any others: after [`LEASE`](crate::LEASE)
-    /// without a watch, or [`GRACE`](crate::GRACE) while no node answers.
+    /// The watch already loads every visible tenant (see [`ready`](Fleet::ready)). Use `warm_up` if the watch is off,
+    /// or if the service must take requests before the watch has finished loading. The warmed entries expire like any
+    /// other cache entry. Without a watch they are valid for [`LEASE`](crate::LEASE), and while no node answers they
+    /// stay usable for up to [`GRACE`](crate::GRACE).
     ///
     /// ```
     /// use reeve_client::{FleetMock, Selector};

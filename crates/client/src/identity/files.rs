@@ -21,7 +21,8 @@ pub struct IdentityFiles {
     root: PathBuf,
 }
 
-/// The lock that lets only one of the processes that share the files renew them.
+/// The result of trying to take the renewal lock. Several processes may share the identity files, and the lock ensures
+/// that only one process renews them at a time.
 pub(super) enum RenewalLock {
     /// This process holds the lock until the file is dropped.
     Ours {
@@ -33,7 +34,7 @@ pub(super) enum RenewalLock {
 }
 
 impl IdentityFiles {
-    /// The certificate chain, its key and the cluster's root certificate, all PEM.
+    /// Takes the paths of three PEM files: the certificate chain, its key and the cluster's root certificate.
     pub fn new(
         chain: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
@@ -42,20 +43,21 @@ impl IdentityFiles {
         IdentityFiles { chain: chain.into(), key: key.into(), root: root.into() }
     }
 
-    /// `client.crt`, `client.key` and `root.crt` in a folder, as `reeve cluster enroll` leaves them.
+    /// Uses `client.crt`, `client.key` and `root.crt` in this folder. `reeve cluster enroll` writes files with these
+    /// names.
     pub fn in_folder(folder: impl AsRef<Path>) -> IdentityFiles {
         let file = |name| folder.as_ref().join(name);
         IdentityFiles::new(file("client.crt"), file("client.key"), file("root.crt"))
     }
 
-    /// Renews the certificate halfway through each lifetime, in `credentials` and in these files. Runs forever, but
-    /// returns at once if the identity is not a service.
+    /// Renews the certificate whenever half of its lifetime has passed, and updates both `credentials` and these
+    /// files. For a service's identity, this call runs forever. For any other identity, it returns at once.
     pub async fn keep_fresh(self, api: Api, credentials: Credentials) {
         super::keep_fresh(api, credentials, Some(self), drop).await;
     }
 
-    /// Renews the certificate now, in `credentials` and in these files. If several processes try at once, only one of
-    /// them renews it.
+    /// Renews the certificate now, and updates both `credentials` and these files. If several processes try at once,
+    /// only one process performs the renewal.
     pub async fn renew(&self, api: &Api, credentials: &Credentials) -> Result<(), Error> {
         let refused =
             |why: &str| Error::Invalid { what: "identity", why: format!("{} {why}", self.chain.display()) };
@@ -80,11 +82,12 @@ impl IdentityFiles {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
         // Retry once, because a renewal may have replaced the files between the reads of the chain and the key.
         read().or_else(|_| read()).or_else(|error| {
-            // A renewal renames the chain before the key, so the matching key may still be staged.
+            // A renewal renames the chain into place before the key, so the matching key may still be in its `.next`
+            // file.
             let next = next_of(&self.key);
             let whole = Credentials::from_files(&self.chain, &next, &self.root);
             let completed = whole.ok().filter(|_| fs::rename(&next, &self.key).is_ok());
-            // The writer, or another reader, may have completed it first.
+            // The writer, or another reader, may have renamed the key first, so read once more before giving up.
             completed.or_else(|| read().ok()).ok_or_else(|| unusable(&error))
         })
     }
@@ -100,7 +103,8 @@ impl IdentityFiles {
         path.push(".lock");
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         if let (Ok(lock), Ok(chain)) = (&created, fs::metadata(&self.chain)) {
-            // A lock that root creates must stay usable for the identity's owner. Only root can change an owner.
+            // If root creates the lock file, the owner of the certificate must still be able to open it. Errors are
+            // ignored, because only root can change a file's owner.
             let _ = fchown(lock, Some(chain.uid()), Some(chain.gid()));
         }
         let opened = created.or_else(|error| match error.kind() {
@@ -118,7 +122,8 @@ impl IdentityFiles {
         }
     }
 
-    /// Loads the certificate on disk if it expires later than the one in use. Returns whether it did.
+    /// Loads the certificate on disk into `held` if it expires later than the certificate in use. Returns true if
+    /// `held` was replaced.
     pub(super) fn take_newer(&self, held: &Credentials) -> Result<bool, Error> {
         let there = self.credentials()?;
         let is_newer = there.not_after() > held.not_after();
@@ -128,7 +133,7 @@ impl IdentityFiles {
         Ok(is_newer)
     }
 
-    /// Replaces the chain and the key. Both are staged on disk before the first is renamed.
+    /// Replaces the chain and the key. Both are written to `.next` files before either is renamed into place.
     pub(super) fn write(&self, chain: &str, key: &str) -> Result<(), Error> {
         self.write_roots(chain).map_err(|error| Error::Invalid {
             what: "identity",
@@ -150,7 +155,7 @@ impl IdentityFiles {
         })
     }
 
-    /// Saves the roots that a chain carries, if they have changed.
+    /// Saves the root certificates that are included in `chain`, if they differ from the roots on disk.
     fn write_roots(&self, chain: &str) -> io::Result<()> {
         let trusted = fs::read_to_string(&self.root)?;
         let roots = bundle::updated(&trusted, chain);
@@ -173,8 +178,8 @@ fn next_of(path: &Path) -> PathBuf {
     next.into()
 }
 
-/// Writes the file that will replace `path`, with the same owner as `path`. Otherwise a renewal by root would lock the
-/// service out.
+/// Writes the `.next` file that will replace `path`. The file gets the same owner as `path`, so that the service can
+/// still read it if root ran the renewal.
 fn stage(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::metadata(path)?;
     AtomicWrite::new(path)

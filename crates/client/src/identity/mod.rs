@@ -1,7 +1,7 @@
 //! Renews a service's certificate at half its lifetime, and when the issuing CA or the roots change.
 //!
 //! ```text
-//! half of lifetime ─► is a newer one on disk? ─┬─► yes: load it
+//! half of lifetime ─► newer cert on disk? ─────┬─► yes: load it
 //!                                              └─► no: a new key ─► RenewCertificate ─► on disk ─► in use
 //! ```
 //! Open connections are not affected; new connections use the new certificate.
@@ -23,10 +23,11 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a failed renewal is retried. It allows hundreds of attempts before the certificate expires.
+/// The delay before a failed renewal is retried. It is short enough for hundreds of attempts before the certificate
+/// expires.
 const PAUSE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay before the first check, so that short-lived programs skip it.
+/// The delay before the first certificate check. Short-lived programs exit before then, and so skip the check.
 const FIRST_CHECK: Duration = Duration::from_secs(5);
 /// The retry delay while another process is renewing the certificate.
 const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
@@ -41,9 +42,11 @@ pub(crate) enum RenewalOutcome {
     Later,
 }
 
-/// Renews a service's certificate for as long as the service runs. Returns at once for a person's certificate, which is
-/// renewed only when that person runs a command. Once the trusted roots have changed, `trust` is called with the new
-/// roots before each periodic check of the certificate.
+/// Renews a service's certificate for as long as the service runs. Returns at once for a person's certificate, which
+/// is renewed only when that person runs a command.
+///
+/// After the trusted roots have changed for the first time, every periodic check of the certificate begins by passing
+/// the current roots to `trust`.
 pub(crate) async fn keep_fresh(
     api: Api,
     credentials: Credentials,
@@ -60,8 +63,8 @@ pub(crate) async fn keep_fresh(
     }
 }
 
-/// Renews the certificate whenever the registry requires it. Each check also reports this service's progress in a CA
-/// rotation.
+/// Periodically asks the registry whether the certificate must be renewed, and renews it if so. Each request includes
+/// this service's chain and trusted roots, so the registry can track the service's progress in a CA rotation.
 async fn follow_ca(
     api: &Api,
     credentials: &Credentials,
@@ -89,7 +92,7 @@ async fn follow_ca(
         };
         pause = jittered(interval);
         // A renewal is followed at once by another check. That check never triggers a second renewal, so there is at
-        // most one per interval.
+        // most one renewal per interval.
         if std::mem::take(&mut has_renewed) || !is_outdated {
             continue;
         }
@@ -147,7 +150,7 @@ pub(crate) async fn renew(
     credentials: &Credentials,
     files: Option<&IdentityFiles>,
 ) -> Result<RenewalOutcome, Error> {
-    // Held until the files are written, so that one process renews and the others load its result.
+    // Hold the lock until the files are written, so that one process renews and the other processes load its result.
     let renewal_lock = files.map_or(RenewalLock::Nobodys, IdentityFiles::renewal_lock);
     if let Some(files) = files {
         match files.take_newer(credentials) {
@@ -169,7 +172,8 @@ pub(crate) async fn renew(
     Ok(RenewalOutcome::Renewed)
 }
 
-/// Gets a certificate for a new key and puts both to use. Returns them for writing to disk.
+/// Generates a key, requests a certificate for it, and stores both in `credentials`. Returns the chain and the key, so
+/// that the caller can write them to disk.
 async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(String, KeyRequest), Error> {
     let own =
         KeyRequest::generate().map_err(|error| Error::Invalid { what: "key", why: error.to_string() })?;
@@ -183,7 +187,8 @@ async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(St
     Ok((chain, own))
 }
 
-/// Whether the certificate's lifetime is shorter than `wanted`, allowing for its rounding to seconds.
+/// Whether the certificate's lifetime is shorter than `wanted`. The comparison has two seconds of slack, because a
+/// certificate's times are rounded to seconds.
 pub(crate) fn lasts_less_than(credentials: &Credentials, wanted: Duration) -> bool {
     lifetime(credentials) < wanted.saturating_sub(Duration::from_secs(2))
 }

@@ -1,4 +1,4 @@
-//! Reads a request's tenant selectors, resolves them, and rejects the request unless they agree.
+//! Reads a request's tenant selectors, resolves them, and rejects the request unless they all name the same tenant.
 
 use futures::future::join_all;
 use http::{Extensions, HeaderMap, Uri};
@@ -10,7 +10,7 @@ use crate::{
     trace::{debug, warn},
 };
 
-/// How many of a token's tenants are resolved concurrently.
+/// If a token names several tenants, this many are resolved concurrently.
 const LOOKUPS_AT_ONCE: usize = 16;
 
 /// The fleet and the selection rules that a layer or an interceptor applies.
@@ -38,7 +38,8 @@ impl Admission {
         self.select.read(&Head { uri, headers, peer: peer::of(extensions) })
     }
 
-    /// Returns the tenant that all selectors resolve to. It must match `outer`, the tenant of an enclosing layer.
+    /// Returns the tenant that all selectors resolve to. If an enclosing layer has already selected a tenant
+    /// (`outer`), the two tenants must be the same.
     pub(crate) async fn admit(
         &self,
         wishes: Result<Vec<SelectorCandidate>, Refused>,
@@ -74,7 +75,8 @@ impl Admission {
         Ok(TenantDb::new(self.fleet.clone(), resolution))
     }
 
-    /// Handles a token that names several tenants: narrows it to the tenant that the request's other selectors chose.
+    /// Narrows a token that names several tenants down to `selected`, the tenant that the request's other selectors
+    /// chose.
     /// Returns false if the token does not name that tenant.
     async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
         let mut names = vec![wish.selector.clone()];
@@ -96,7 +98,8 @@ impl Admission {
                 }
             }
         }
-        // If a lookup failed, that name may have been the selected tenant's, so report the failure and not a mismatch.
+        // A name whose lookup failed may belong to the selected tenant. In that case, report the failure rather than
+        // a mismatch.
         failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
     }
 
@@ -113,7 +116,7 @@ impl Admission {
                     "rejected a request that names two different tenants"
                 );
             }
-            // These errors contain the request's selector, so they are not logged.
+            // These errors contain the request's selector, so log only the reason and not the error itself.
             Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
                 debug!(reason = refused.reason(), "rejected a request whose tenant is unavailable");
             }

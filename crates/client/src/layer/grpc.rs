@@ -16,7 +16,8 @@ use tonic::{
 
 use crate::{Refused, TenantService};
 
-/// Lets the service be added to a tonic server together with services that need no tenant, such as health.
+/// Lets a tonic server add the wrapped service like any other. The layer can then wrap individual services, and leave
+/// out services that need no tenant, such as health checks.
 impl<S: NamedService> NamedService for TenantService<S> {
     const NAME: &'static str = S::NAME;
 }
@@ -28,7 +29,8 @@ impl From<Refused> for Status {
     }
 }
 
-/// Whether this is a gRPC request. The check is strict: other clients would take a gRPC error's HTTP 200 for success.
+/// Whether this is a gRPC request. The check must be strict, because gRPC errors are sent with HTTP status 200, and a
+/// non-gRPC client would read that status as success.
 pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
     const GRPC: &[u8] = b"application/grpc";
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -45,7 +47,7 @@ pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
 
 /// The caller's address, if tonic's server accepted the connection itself.
 pub(super) fn peer(extensions: &Extensions) -> Option<IpAddr> {
-    // Let tonic read the address, because it uses different extensions with and without TLS.
+    // Let tonic read the address, because tonic stores it in a different extension depending on whether TLS is used.
     let probe = tonic::Request::from_parts(MetadataMap::new(), extensions.clone(), ());
     Some(probe.remote_addr()?.ip())
 }

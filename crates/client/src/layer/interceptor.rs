@@ -24,14 +24,14 @@ use crate::{
     trace::error,
 };
 
-/// A tonic interceptor that selects each call's tenant, which [`tenant`] returns. A verified token is added to the
-/// request's extensions as a [`Verified`](crate::select::Verified).
+/// A tonic interceptor that selects each call's tenant. The service's methods get that tenant from [`tenant`]. If the
+/// call has a valid token, the token is added to the request's extensions as a [`Verified`](crate::select::Verified).
 #[derive(Clone)]
 pub struct TenantInterceptor {
     admission: Arc<Admission>,
 }
 
-/// What [`keep_host`] returns.
+/// The layer that [`keep_host`] returns.
 pub type KeepHost = MapRequestLayer<fn(http::Request<Body>) -> http::Request<Body>>;
 
 /// The call's URI, including the requested host.
@@ -65,7 +65,8 @@ pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
     Ok(tenant)
 }
 
-/// Awaits the tenant that earlier layers or interceptors selected; `None` if the call passed through none.
+/// Awaits the tenant that an earlier `TenantLayer` or `TenantInterceptor` selected. Returns `None` if the call has
+/// passed through neither.
 pub(super) fn found(
     extensions: &Extensions,
 ) -> impl Future<Output = Result<Option<TenantDb>, Refused>> + Send + use<> {
@@ -89,7 +90,7 @@ impl TenantInterceptor {
         let request_uri = request.extensions().get::<RequestUri>();
         if request_uri.is_none() && self.admission.reads_host() {
             // Continuing would ignore the host, which may name a different tenant.
-            return Err(set_up_wrongly("the server", "it has no layer grpc::keep_host()"));
+            return Err(set_up_wrongly("the server", "it lacks the grpc::keep_host() layer"));
         }
         let uri = request_uri.map(|request_uri| request_uri.0.clone()).unwrap_or_default();
         self.admission.read(&uri, request.metadata().as_ref(), request.extensions())
@@ -113,9 +114,9 @@ impl Interceptor for TenantInterceptor {
                 extensions.insert(found?);
             }
             None => {
-                // tonic calls the method only after the request message arrives. If only the method polled the lookup,
-                // a client that never sends the message would stall it, and with it every other request that waits for
-                // the same selector. So run the lookup in a task.
+                // Run the lookup in its own task, instead of leaving it to the method to poll. tonic calls the method
+                // only after the request message arrives, so a client that never sends the message would stall the
+                // lookup. That would also stall every other request that waits for the same selector.
                 tokio::spawn(finding.clone());
                 // Hide an outer layer's tenant until this lookup has confirmed it.
                 extensions.remove::<TenantDb>();

@@ -4,8 +4,8 @@
 //! request ─► Select::read ─► resolve ─► agree ─┬─► inner service, with TenantDb in the request's extensions
 //!                                              └─► 400 · 401 · 403 · 404 · 421 · 503, as problem+json or as a gRPC status
 //! ```
-//! It is a `tower::Layer` for axum, hyper and tonic servers. [`TenantInterceptor`](crate::grpc::TenantInterceptor)
-//! applies the same checks where only an interceptor fits.
+//! The middleware is a `tower::Layer` for axum, hyper and tonic servers. A tonic server that cannot use a layer gets
+//! the same checks from [`TenantInterceptor`](crate::grpc::TenantInterceptor).
 
 mod admission;
 #[cfg(feature = "axum")]
@@ -29,14 +29,14 @@ use tower::{Layer, Service};
 use self::admission::Admission;
 use crate::{Fleet, select::Select, trace::Span};
 
-/// The response body: the inner service's, or that of a rejection.
+/// The body of a response, which comes either from the inner service or from a rejection.
 pub type Body<B> = Either<B, Full<Bytes>>;
 
 /// Adds a [`TenantDb`] to each request, or rejects the request.
 ///
-/// A verified token is also added, as a [`Verified`](crate::select::Verified): with axum, extract
-/// `Extension<Verified>`. Handlers run in a span named `request`, with the tenant's id and the gRPC method path or HTTP
-/// method.
+/// If the request has a valid token, the layer also adds a [`Verified`](crate::select::Verified). An axum handler can
+/// extract it as `Extension<Verified>`. Handlers run in a span named `request`. The span records the tenant's id, and
+/// either the gRPC method path or the HTTP method.
 #[derive(Clone)]
 pub struct TenantLayer {
     admission: Arc<Admission>,

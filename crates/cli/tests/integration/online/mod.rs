@@ -1,4 +1,4 @@
-//! Tests of online moves and of imports that follow their source, against real PostgreSQL.
+//! Tests of online moves and of `reeve tenant import --follow`, against real PostgreSQL.
 
 mod commands;
 mod following;
@@ -13,7 +13,7 @@ use reeve_local::{Builder, Fleet, tenants, until};
 pub(crate) use crate::backups::fixture::{Failpoints, Hospitals, TIMEOUT};
 use crate::migrations::fixture::Channel;
 
-/// The group in the region `vn`, where tenants begin.
+/// The group in the region `vn`. The tests create their tenants here.
 pub const SOURCE: &str = "vn-1";
 /// The group in the region `eu`.
 pub const TARGET: &str = "eu-1";
@@ -24,7 +24,8 @@ pub fn two_groups() -> Builder {
     crate::backups::fixture::small_fleet().regions(["vn", "eu"])
 }
 
-/// Adds the backup stores, and [`TENANT`] on [`SOURCE`] with 100 patients. Its channel is `app`, and it may move to `eu`.
+/// Adds the backup stores, and creates [`TENANT`] on [`SOURCE`] with 100 patients. The tenant uses the channel `app`,
+/// and is allowed to move to `eu`.
 pub async fn with_tenant(fleet: &Fleet) -> Result<Hospitals<'_>> {
     let app = Hospitals::new(fleet, &[]).await?;
     fleet.add_backup_stores(0).await?;
@@ -63,8 +64,8 @@ pub fn expect_group(app: &Channel<'_>, slug: &str, group: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a move left no slot, temporary database or temporary role on either group, and no publication or
-/// helper schema in the tenant's database.
+/// Checks that a move cleaned up after itself. Neither group may still have the move's slot, temporary database or
+/// temporary roles. The tenant's database must not have the move's publication or helper schema.
 pub async fn expect_no_leftovers(app: &Channel<'_>, slug: &str) -> Result<()> {
     let on_server = "SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^reeve_move_' \
         UNION ALL SELECT datname FROM pg_database WHERE datname ~ '_new_' \

@@ -1,4 +1,4 @@
-//! `reeve rebalance`: its plan in the CLI and the console, and its moves.
+//! Tests of `reeve rebalance`: how the CLI and the console show the plan, and how the command moves tenants.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1;
@@ -9,11 +9,11 @@ use super::{Hospitals, SOURCE, TARGET, expect_group, expect_no_leftovers, two_gr
 use crate::console::person::Person;
 use crate::fixtures::pty::Terminal;
 
-/// The size gap is small enough that one empty database, of about 8 MB, exceeds it.
+/// `--min-size-gap` is set so low that a difference of one empty database (about 8 MB) between groups exceeds it.
 const REBALANCE: &str = "rebalance --min-size-gap 4MB";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebalance_moves_only_online_and_a_second_one_moves_nothing() -> Result<()> {
+async fn a_rebalance_makes_only_online_moves_and_a_second_run_moves_nothing() -> Result<()> {
     let fleet = two_groups().start().await?;
     let app = with_tenant(&fleet).await?;
     app.onboard_movable("vinh").await?;

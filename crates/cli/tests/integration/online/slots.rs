@@ -1,4 +1,5 @@
-//! Between steps, the source's agent limits the WAL that a move's slot retains, and cleans up after abandoned moves.
+//! Even while no step of a move is running, the source's agent limits how much WAL the move's slot retains. The agent
+//! also cleans up after abandoned moves.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use super::{
 use crate::backups::fixture::files_below;
 
 const ABANDONED: &str = "reeve_move_0123456789abcdef";
-/// Lists the database's slots and publications, and the replica identity of its table that has no key.
+/// Counts the database's slots and publications, and reads the replica identity of the table `keyless`.
 const STATE: &str = "SELECT (SELECT count(*) FROM pg_replication_slots WHERE database = current_database()), \
     (SELECT count(*) FROM pg_publication), relreplident FROM pg_class WHERE relname = 'keyless'";
 
@@ -31,14 +32,14 @@ async fn a_slot_is_dropped_only_if_its_move_is_abandoned_or_exceeds_the_wal_limi
     let moving = start_move(&app, "hue --to eu").await?;
     failpoints.reached().await?;
     let [password] = &passwords(&app).await?[..] else {
-        anyhow::bail!("the source's agent must have one password");
+        anyhow::bail!("the source's agent must have exactly one password file");
     };
     ensure!(password.metadata()?.permissions().mode() & 0o777 == 0o600);
 
     abandon_a_move(&app, "vinh").await?;
     std::fs::write(password.with_file_name(ABANDONED), "x")?;
     wait_for(&app, "vinh", "0|0|d").await.context("abandoned")?;
-    until("only the open move's password", TIMEOUT, async || {
+    until("only the running move's password file to remain", TIMEOUT, async || {
         Ok((passwords(&app).await? == std::slice::from_ref(password)).then_some(()))
     })
     .await?;
@@ -58,7 +59,8 @@ async fn a_slot_is_dropped_only_if_its_move_is_abandoned_or_exceeds_the_wal_limi
     fleet.shutdown().await
 }
 
-/// Creates the leftovers of a move that a restored registry has no record of.
+/// Creates the publication and the slot of a move that the registry does not know about. This can happen after the
+/// registry is restored from a backup.
 async fn abandon_a_move(app: &Hospitals<'_>, slug: &str) -> Result<()> {
     let oid = app.sql(slug, "SELECT 'public.keyless'::regclass::oid").await?;
     let former =

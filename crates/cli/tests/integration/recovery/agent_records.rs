@@ -1,4 +1,5 @@
-//! Agents' signed records recover the changes that a snapshot, or a stale node's data folder, lacks.
+//! A snapshot, or the data folder of a stale node, lacks the latest changes. These tests recover those changes from
+//! the signed records that agents store.
 
 #[allow(dead_code, reason = "total_loss uses the rest of it")]
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     let seen = recovery::newest_revision(&fleet).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
-    // The deletion is the last change, so the export is complete once it has that record.
+    // The deletion is the last change, so the export is complete once it contains the deletion's record.
     let exported = until("the agent to store all records", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
@@ -41,7 +42,7 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     ashes.lose_everything(&fleet)?;
     let again = export(&fleet, &folder)?;
-    ensure!(again == exported, "the export differs without a registry");
+    ensure!(again == exported, "the export changed after the registry was lost");
 
     let args_for = |dir: &str, records: &Path| -> Vec<PathBuf> {
         let records = ["--records".into(), records.to_owned()];
@@ -92,7 +93,7 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_missing_from_the_last_folder_are_recovered_from_the_agents_records() -> Result<()> {
+async fn changes_missing_from_a_stale_data_folder_are_recovered_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
@@ -129,7 +130,7 @@ async fn changes_missing_from_the_last_folder_are_recovered_from_the_agents_reco
         [flag, ashes.target_away_from(&fleet, dir, survivor.id()).owned()].concat()
     };
     let without_records = reeve_owned(&ashes, &[], "cluster recover", &args_for("alone"))?;
-    ensure!(without_records["tenants"] == 1, "the stale folder has the second tenant: {without_records}");
+    ensure!(without_records["tenants"] == 1, "the stale folder must have one tenant: {without_records}");
     let exported = [args_for("new"), vec!["--records".into(), folder]].concat();
     let made = reeve_owned(&ashes, &[], "cluster recover", &exported)?;
     ensure!(made["revision"].as_u64() > Some(seen), "the revision is not above {seen}: {made}");

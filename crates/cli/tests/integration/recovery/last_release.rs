@@ -1,4 +1,5 @@
-//! Today's programs open the registry folders, backups and exports that releases wrote (`tests/releases`).
+//! Tests that the current build can open the registry folders, backups and exports that earlier releases wrote. The
+//! archives are in `tests/releases`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,12 +22,12 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
     commit: &'static str,
-    /// A Unix time just after the fleet stopped, when its certificates were valid.
+    /// A Unix time just after the release's fleet stopped. The archive's certificates were valid at that time.
     /// If `None`, the time is in the archive's file `stopped-at`.
     stopped_at: Option<i64>,
 }
 
-/// The unpacked files, and the clock that programs see while they work on them.
+/// A release's unpacked archive, and the fake clock for the programs that open its files.
 pub(super) struct ReleaseData {
     pub dir: TempDir,
     libfaketime: PathBuf,
@@ -45,7 +46,7 @@ impl Drop for Process {
 }
 
 #[tokio::test]
-async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
+async fn a_node_upgrades_and_serves_the_data_folder_of_release_0_0() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_0)?;
     let node = stored.start_node().await?;
     assert_eq!(
@@ -167,13 +168,13 @@ fn the_backups_of_release_0_1_are_read_without_its_registry() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_data_of_release_0_1_is_read_after_its_cluster_has_rotated_its_keys() -> Result<()> {
+async fn the_data_of_release_0_1_stays_readable_after_a_key_rotation() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_1)?;
     let node = stored.start_node().await?;
-    let refused = stored.ask("key rotate").err().context("old agents were accepted")?;
+    let refused = stored.ask("key rotate").err().context("key rotation accepted old agents")?;
     ensure!(refused.to_string().contains("upgrade it first"), "{refused}");
     stored.ask("group fence vn-1 --confirm vn-1")?;
-    // No agent runs, so the store stays as release 0.1 wrote it.
+    // No agent is running, so the backup store stays exactly as release 0.1 wrote it.
     for change in ["key rotate", "key recovery --root-key root.key --out recovery.key"] {
         let before = stored.ask("key ls")?["generation"].clone();
         stored.ask(&format!("{change} --no-wait"))?;
@@ -253,7 +254,7 @@ impl ReleaseData {
         Ok(node)
     }
 
-    /// The given fields of each element of a listing, sorted.
+    /// Runs a list command. Returns sorted rows, each with the given fields of one listed element.
     pub fn list(&self, args: &str, key: &str, fields: &[&str]) -> Result<Value> {
         let listing = self.ask(args)?;
         let elements = listing[key].as_array().context("not a listing")?;

@@ -1,5 +1,5 @@
-//! Today's programs open what release 0.2 added to the stored data: keys, the audit store, policies, streams
-//! and events.
+//! Tests that the current build can read the kinds of data that release 0.2 introduced: keys, the audit store,
+//! policies, streams and events.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData,
         let shown = stored.ask(listing)?.to_string();
         ensure!(shown.contains(expected), "{listing}: {shown}");
     }
-    // This needs the root CA's key, which the key ring encrypts.
+    // Renewal needs the root CA's key, so it shows that the key ring can still decrypt that key.
     stored.ask("ca renew")?;
 
     stored.ask("webhook replay billing --since 2020-01-01T00:00:00Z")?;

@@ -1,4 +1,5 @@
-//! Today's programs open what release 0.3 added to the stored data, and continue its work on an external server.
+//! Tests that the current build can read the kinds of data that release 0.3 introduced. The current agent must also be
+//! able to manage an external server that release 0.3 set up.
 
 use std::fs;
 use std::process::Command;
@@ -16,7 +17,7 @@ use super::release_0_2::{Sink, check_keys_policies_streams_and_events};
 const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_keeps_its_state_and_an_agent_continues_on_its_external_server() -> Result<()> {
+async fn a_node_keeps_its_state_and_an_agent_still_manages_its_external_server() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_3)?;
     let sink = Sink::listen("127.0.0.78:9477", Some("Bearer a-token-for-the-sink")).await?;
     let _node = stored.start_node().await?;
@@ -67,7 +68,7 @@ async fn check_external_group(stored: &ReleaseData, server: &Provider, sink: &Si
     let database = three["database"].as_str().context("no database")?;
     server.sql(database, "INSERT INTO ward VALUES (2, 'Khoa Tim')").await?;
     sink.wait_for("the new row", |body| body.contains("Khoa Tim")).await?;
-    // Both streams are still in generation 1, so neither has had a gap.
+    // A gap in a stream would start a new generation. Both streams must still be in generation 1.
     assert_eq!(
         stored.list("cdc ls", "streams", &["tenant", "generation"])?,
         json!([["one", 1], ["three", 1]])
@@ -87,7 +88,7 @@ async fn check_external_group(stored: &ReleaseData, server: &Provider, sink: &Si
 
 async fn start_server(stored: &ReleaseData, dir: &TempDir) -> Result<Provider> {
     let mut tar = Command::new("tar");
-    // With `--touch` the certificates look new, so `Provider` keeps them.
+    // `Provider` replaces certificates whose files are old. `--touch` makes the files look new, so they are kept.
     tar.args(["--extract", "--touch", "--file"]).arg(stored.dir.path().join("external-server.tar.xz"));
     ensure!(tar.current_dir(dir).status()?.success());
     Provider::start(Options {

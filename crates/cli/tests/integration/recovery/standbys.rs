@@ -1,4 +1,5 @@
-//! The registry is restored from a snapshot that is older than a failover, and the former primary's host starts first.
+//! These tests restore the registry from a snapshot that was taken before a failover. The former primary's host then
+//! starts before the other members of its group.
 
 use std::time::Duration;
 

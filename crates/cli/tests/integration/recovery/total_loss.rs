@@ -59,7 +59,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     );
 
     let first = ashes.start_restored(&made)?;
-    // A watcher resumes from a revision after the snapshot. It may have seen lost changes, so it must list again.
+    // A watcher resumes from a revision that is newer than the snapshot. It may have seen changes that the restore
+    // lost, so it must list the tenants again.
     let output = recovery::resumed(&fleet, watched).await?;
     ensure!(
         matches!(&output, Event::Compacted(from) if from.oldest_revision > seen),
@@ -70,7 +71,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     for (slug, _) in &before {
         ensure!(listed.contains(slug), "{slug} is missing in {listed:?}");
     }
-    // Agents, services and the old admin reconnect by themselves, because the restored node has a known address.
+    // Agents, services and the old admin reconnect by themselves, because they already know the restored node's
+    // address.
     recovery::present(&fleet, &before).await?;
     let operation =
         tenants::create(fleet.api(), tenants::order("born-after", "born-after.example", "vn", "ehr"));
@@ -88,7 +90,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
     ensure!(output.contains("cluster.restore") && output.contains("snapshot.save"), "{output}");
 
-    // New nodes join as usual, and count as caught up although the restore skipped a million revisions.
+    // A new node joins as usual. It must count as caught up, even though the restore raised the revision by a million.
     let second = ashes.join(&fleet, 2).await?;
     until("two voters", TIMEOUT, async || {
         let cluster = recovery::cluster(&fleet).await?;
@@ -170,7 +172,7 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_recovered_only_with_confirma
         [args_for(dir), vec!["--confirm".into(), confirmation.into()]].concat()
     };
 
-    // The log is intact, but `durable.json`, which records its length, is unreadable.
+    // `durable.json` records the length of the log. Make that file unreadable, but leave the log intact.
     let mark = data.join("durable.json");
     let whole = std::fs::read(&mark)?;
     std::fs::write(&mark, b"{")?;
@@ -250,7 +252,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     load.reach(4).await?;
     let before = load.acked();
     load.stop().await;
-    // The next backup may have started before the last tenant was created. The one after it has every tenant.
+    // Wait for two more backups. The first may have started before the last tenant was created, but the second
+    // contains every tenant.
     let marks = || -> Result<usize> {
         let objects = server.objects("reeve")?.into_iter();
         Ok(objects.filter(|name| name.ends_with(".kept")).count())
@@ -276,7 +279,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     recovery::present(&fleet, &before).await
 }
 
-/// Settings for one backup per second into this server's bucket.
+/// Returns node settings that write a backup to this server's bucket every second.
 fn in_bucket(server: &Server) -> String {
     format!(
         "[backup]\nevery_ms = 1000\nkeep = 50\nurl = \"s3://backups/reeve\"\n[backup.s3]\nendpoint = \"{}\"\n\

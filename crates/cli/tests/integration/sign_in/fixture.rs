@@ -58,7 +58,8 @@ pub struct Page {
     pub body: String,
 }
 
-/// Keeps cookies by name alone, and follows a redirect only when asked to.
+/// A minimal browser. It stores cookies by name, ignoring their domain and path. It does not follow redirects
+/// automatically.
 #[derive(Clone)]
 pub struct Browser {
     client: Client,
@@ -113,7 +114,7 @@ impl Browser {
         Ok(Page { status: response.status().as_u16(), location, set_cookies, body: response.text().await? })
     }
 
-    /// Follows redirects for as long as they stay at the provider.
+    /// Follows redirects as long as they point to the provider.
     pub async fn follow(&mut self, provider: &Provider, mut page: Page) -> Result<Page> {
         while page.location.starts_with(&format!("{}/", provider.issuer)) {
             page = self.get(&page.location).await?;

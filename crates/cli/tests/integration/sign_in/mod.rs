@@ -1,4 +1,5 @@
-//! Single sign-on against a real provider, sign-in links and API tokens, on one registry of three nodes.
+//! Tests of single sign-on with a real provider, of sign-in links, and of API tokens. They share one three-node
+//! registry.
 
 mod fixture;
 mod people;
@@ -22,9 +23,9 @@ use crate::fixtures::admin::Admin;
 struct World {
     fleet: Fleet,
     provider: Provider,
-    /// The home of a person who has no certificate at first.
+    /// The home directory of the person who signs in. It has no certificate at first.
     home: tempfile::TempDir,
-    /// The first node's console.
+    /// The URL of the first node's console.
     web: String,
 }
 
@@ -99,7 +100,7 @@ impl World {
         Ok(output)
     }
 
-    /// Runs `reeve login` and confirms its code.
+    /// Runs `reeve login`, and enters the code that it prints at the provider.
     async fn run_login(&self, words: &str) -> Result<Value> {
         let mut child = self.command(&format!("{words} -o json")).spawn()?;
         let mut messages = BufReader::new(child.stderr.take().context("no stderr")?);
@@ -113,7 +114,7 @@ impl World {
         Ok(serde_json::from_slice(&ran.stdout)?)
     }
 
-    /// Signs in by device flow, then replays the final call. Returns the role or the error from both calls.
+    /// Signs in by device flow, then replays the final call. For each of the two calls, returns the role or the error.
     async fn device_flow(&self, settings: Value) -> Result<[String; 2]> {
         self.provider.set(settings).await?;
         let mut client = self.fleet.node(2).or_else(|_| self.fleet.node(1))?.api().identities();
@@ -139,7 +140,7 @@ impl World {
         Ok(Browser::new()?.send(Method::GET, &url, &headers, "").await?.status)
     }
 
-    /// Whether the console shows this browser a page, instead of sending it to sign in.
+    /// Whether the console serves a page to this browser, rather than a redirect to the sign-in page.
     async fn is_signed_in(&self, browser: &mut Browser) -> Result<bool> {
         let page = browser.get(&format!("{}/tenants", self.web)).await?;
         ensure!(page.status == 200 || page.location.contains("/sign-in"), "{page:?}");
@@ -153,7 +154,7 @@ impl World {
         Ok(browser)
     }
 
-    /// Waits until every node has applied the latest change. Only then do all of them refuse a revoked credential.
+    /// Waits until every node has applied the latest change. Before that, a node may still accept a revoked credential.
     async fn catch_up(&self) -> Result<()> {
         for node in self.fleet.nodes() {
             node.api().identities().list_sessions(v1::ListSessionsRequest::default()).await?;

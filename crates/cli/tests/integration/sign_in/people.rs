@@ -60,7 +60,8 @@ impl World {
         Ok(())
     }
 
-    /// A refused sign-in ends the person's sessions. One case has no groups claim, which providers omit if it is empty.
+    /// A refused sign-in ends the person's existing sessions. The second case has no groups claim at all, because
+    /// providers omit the claim for a person who is in no group.
     pub(super) async fn refused_sign_in(&self) -> Result<()> {
         for groups in [json!(["canteen"]), Value::Null] {
             self.provider.set(lan(json!(["dba"]))).await?;

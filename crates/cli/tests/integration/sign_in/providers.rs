@@ -49,7 +49,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the registry has rechecked the session with the provider again. There must be only one session.
+    /// Waits until the registry next rechecks the session with the provider. There must be only one session.
     async fn next_confirmation(&self) -> Result<()> {
         let confirmed = || anyhow::Ok(self.admin("session ls")?["sessions"][0]["confirm_time"].clone());
         let before = confirmed()?;

@@ -1,4 +1,4 @@
-//! `reeve tenant import --follow`, from servers that Reeve does not run.
+//! Tests of `reeve tenant import --follow`, which imports a database from a server that Reeve does not run.
 
 mod faults;
 mod old_server;
@@ -87,7 +87,8 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     old.expect_untouched()
 }
 
-/// Imports `acme` under writes, switches by hand, and compares the tenant with the source.
+/// Imports `acme` while a client writes to the source. Then runs `tenant switch`, and compares the tenant's data with
+/// the source's.
 async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Command) -> Result<()> {
     let is_switching = AtomicBool::new(false);
     let mut session = PgConnection::connect(&old.url()).await?;

@@ -1,4 +1,5 @@
-//! A PostgreSQL server that Reeve does not run, with a customer's database, and an import that follows it.
+//! Fixtures for the import tests. `OldServer` is a PostgreSQL server that Reeve does not run, and it holds a
+//! customer's database. `Running` runs the import command in the background.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, chown};
@@ -28,7 +29,7 @@ CREATE TABLE flyway_schema_history (installed_rank int PRIMARY KEY);
 CREATE UNLOGGED TABLE cache (key text);
 CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM invoice;";
 
-/// Dropping it stops the server.
+/// The server to import from. It stops when this value is dropped.
 pub struct OldServer {
     folder: TempDir,
     bin: PathBuf,
@@ -118,7 +119,7 @@ impl OldServer {
         succeed(self.command("psql").args(["-XAtq", "-d", database, "-c", sql]))
     }
 
-    /// Creates [`DATABASE`] with [`SCHEMA`]. Its owner `app` is no superuser.
+    /// Creates [`DATABASE`] with [`SCHEMA`]. The database's owner, `app`, is not a superuser.
     pub fn create_customer(&self, options: &str) -> Result<()> {
         self.sql("postgres", &format!("CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'"))?;
         let create = format!("CREATE DATABASE \"{DATABASE}\" OWNER app TEMPLATE template0 {options}");
@@ -131,7 +132,7 @@ impl OldServer {
         format!("postgresql://app:{ENCODED_PASSWORD}@127.0.0.1:{}/{DATABASE}", self.port)
     }
 
-    /// Whether the database admits sessions, and its settings.
+    /// Returns the database's `datallowconn` flag and its settings, separated by `|`.
     pub fn state(&self) -> Result<String> {
         let query = format!(
             "SELECT datallowconn, setconfig FROM pg_database d LEFT JOIN pg_db_role_setting ON setdatabase = d.oid \
@@ -140,7 +141,8 @@ impl OldServer {
         self.sql("postgres", &query)
     }
 
-    /// Counts the import's publications, the tables with a changed replica identity, and the slots, as `1|1|1`.
+    /// Counts the import's publications, the tables with a changed replica identity, and the replication slots. The
+    /// result looks like `1|1|1`.
     pub fn leftovers(&self) -> Result<String> {
         let query = "SELECT (SELECT count(*) FROM pg_publication WHERE pubname ~ '^reeve_'), \
             (SELECT count(*) FROM pg_class WHERE relreplident = 'f'), (SELECT count(*) FROM pg_replication_slots)";
@@ -166,7 +168,7 @@ pub fn succeed(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// A program in the background. Dropping it kills the program.
+/// A program that runs in the background. It is killed when this value is dropped.
 pub struct Running {
     child: Child,
     output: NamedTempFile,

@@ -57,7 +57,8 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() ->
     a_pooler_is_refused(&app, &old).await.context("PgBouncer")?;
     old.expect_untouched()?;
 
-    // Import a database that was once a tenant, so the import must rewrite its `_reeve` migration table.
+    // Import a database that was once a tenant. It already has a `_reeve` migration table, which the import must
+    // rewrite.
     // This import connects as a superuser through the Unix socket.
     app.onboard("vn", &["left"]).await?;
     let dump = old.folder().join("left.dump");
